@@ -96,8 +96,8 @@ pub(super) enum Completion {
 #[derive(Default)]
 pub(super) struct Completions {
     state: Mutex<State>,
-    /// Bytes of replies made in the connection's own turn and not sent to HTTP/2 yet. Reset by the next
-    /// [`take`](Self::take), which is slightly late, so the limit on unsent bytes is never exceeded.
+    /// Bytes of replies made in the connection's own turn and not sent to HTTP/2 yet. Reset only after the whole
+    /// queue is handled, so a reply may count twice for a moment but never goes uncounted.
     made_bytes: AtomicUsize,
 }
 
@@ -138,6 +138,11 @@ impl Completions {
         self.made_bytes.load(Ordering::Relaxed)
     }
 
+    /// Stops counting the replies made so far: they have reached HTTP/2, which counts them itself.
+    pub(super) fn reset_made_bytes(&self) {
+        self.made_bytes.store(0, Ordering::Relaxed);
+    }
+
     /// Says that the task is awake, and moves everything queued behind what is in `batch`. Whoever adds something from
     /// now on has nobody to wake, until [`take`](Self::take) finds nothing: a task that is given an answer by its own turn
     /// would wake itself otherwise, and be polled for nothing.
@@ -160,8 +165,6 @@ impl Completions {
             batch.is_empty(),
             "a batch is worked off before the next is taken"
         );
-        // Earlier replies have reached HTTP/2 by now, which counts them itself.
-        self.made_bytes.store(0, Ordering::Relaxed);
         let mut state = self.lock();
         if !state.queue.is_empty() {
             std::mem::swap(&mut state.queue, batch);
@@ -230,19 +233,5 @@ mod tests {
         completions.awake(&mut batch);
         assert_eq!(push(2), 0, "it woke for something else");
         assert!(completions.take(&mut batch, &waker));
-    }
-
-    #[test]
-    fn replies_of_the_first_bytes_count_towards_the_limit() {
-        let completions = Completions::default();
-        let mut batch = VecDeque::new();
-        completions.made(1000);
-        completions.push(Completion::Poll { stream: 1 });
-        // Requests in the first bytes of a connection are answered before its first turn.
-        completions.awake(&mut batch);
-        assert_eq!(completions.made_bytes(), 1000);
-        batch.clear();
-        assert!(!completions.take(&mut batch, Waker::noop()));
-        assert_eq!(completions.made_bytes(), 0);
     }
 }

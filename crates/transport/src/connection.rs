@@ -363,10 +363,14 @@ impl Connection {
         self.shared.metrics.received(answering.index, message.len());
         *call = Call::Answering(answering);
         let head = self.call_head(&head, deadline);
-        let unsent = self.http2.unsent() + self.completions.made_bytes();
-        let has_room = unsent <= UNSENT_BYTES_MAX;
+        let has_room = self.may_make_replies();
         let sink = ReplySink::new(stream, Arc::clone(&self.completions), deadline, has_room);
         self.shared.service.unary(turn, head, message, sink);
+    }
+
+    /// Whether the replies that wait for the client, in the queue or in HTTP/2, are within their limit.
+    fn may_make_replies(&self) -> bool {
+        self.http2.unsent() + self.completions.made_bytes() <= UNSENT_BYTES_MAX
     }
 
     /// Lets a streaming call do what it can.
@@ -434,7 +438,7 @@ impl Connection {
                 Some((index, started)) => self.answer(stream, index, started, result),
                 None => self.abandoned = self.abandoned.saturating_sub(1),
             },
-            Completion::Run { stream, work } if self.http2.unsent() > UNSENT_BYTES_MAX => {
+            Completion::Run { stream, work } if !self.may_make_replies() => {
                 self.put_off.push_back((stream, work));
             }
             Completion::Run { stream, work } => self.run(stream, work),
@@ -548,7 +552,8 @@ impl Connection {
     /// Works off what other threads have answered. Returns whether there was anything.
     fn take_completions(&mut self, cx: &mut Context<'_>) -> bool {
         let mut batch = std::mem::take(&mut self.batch);
-        let more = !batch.is_empty() || self.completions.take(&mut batch, cx.waker());
+        let is_whole_queue = batch.is_empty();
+        let more = !is_whole_queue || self.completions.take(&mut batch, cx.waker());
         if more {
             let shared = Arc::clone(&self.shared);
             in_turn(&*shared.service, |turn| {
@@ -556,6 +561,9 @@ impl Connection {
                     self.complete(turn, completion);
                 }
             });
+        }
+        if is_whole_queue {
+            self.completions.reset_made_bytes();
         }
         self.batch = batch;
         more
@@ -613,7 +621,7 @@ impl Connection {
                 );
                 return Poll::Ready(());
             }
-            while self.http2.unsent() <= UNSENT_BYTES_MAX
+            while self.may_make_replies()
                 && let Some((stream, work)) = self.put_off.pop_front()
             {
                 self.run(stream, work);
@@ -668,7 +676,7 @@ impl Future for Connection {
             }
             // What was not read for a full outbox, or put off for unsent answers, may go on now.
             let goes_on = !could_read && self.http2.outbox.has_room()
-                || !self.put_off.is_empty() && self.http2.unsent() <= UNSENT_BYTES_MAX;
+                || !self.put_off.is_empty() && self.may_make_replies();
             if !goes_on {
                 return Poll::Pending;
             }

@@ -17,7 +17,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UnixStream};
 
 use super::{Address, Body, Code, Metadata};
-use client::{HANG, collect, exchange, framed, next_message, run, start, start_at, trailers};
+use client::{
+    HANG, collect, exchange, framed, next_message, run, start, start_at, trailers, wait_until,
+};
 
 #[test]
 fn thousand_calls_at_once_are_answered_from_another_thread() {
@@ -257,7 +259,7 @@ fn cancelled_call_is_seen_by_the_service() {
         let client = server.connect().await;
         let (response, mut body) = client.begin("Hold", &[]).await.unwrap();
         body.send_data(framed(b"x"), true).unwrap();
-        client.assert_usable().await;
+        server.wait_for_held_call().await;
         let (_, sink) = server.seen.held.lock().unwrap().pop().unwrap();
         let mut closed = Box::pin(sink.closed());
         client.assert_usable().await;
@@ -284,16 +286,15 @@ fn lost_connection_closes_its_calls() {
         let client = server.connect().await;
         let (unary, mut body) = client.begin("Hold", &[]).await.unwrap();
         body.send_data(framed(b"x"), true).unwrap();
-        let (stream, _requests) = client.begin("Bidi", &[]).await.unwrap();
-        client.assert_usable().await;
+        let (stream, mut requests) = client.begin("Bidi", &[]).await.unwrap();
+        requests.send_data(framed(b"x"), false).unwrap();
+        let stream = stream.await.unwrap();
+        server.wait_for_held_call().await;
         client.ended.abort();
         drop((unary, stream, client.sender));
-        let other = server.connect().await;
         let closed = server.seen.held.lock().unwrap()[0].1.closed();
         closed.await;
-        while server.seen.closed.load(Ordering::SeqCst) == 0 {
-            other.assert_usable().await;
-        }
+        wait_until(|| server.seen.closed.load(Ordering::SeqCst) == 1).await;
     });
 }
 
@@ -364,7 +365,7 @@ fn shutdown_drains_calls() {
         let (finishing, idle) = (server.connect().await, server.connect().await);
         let (finished, mut body) = finishing.begin("Hold", &[]).await.unwrap();
         body.send_data(framed(b"x"), true).unwrap();
-        finishing.assert_usable().await;
+        server.wait_for_held_call().await;
         idle.assert_usable().await;
         let stopping = tokio::spawn(server.server.shutdown());
         assert!(
@@ -385,7 +386,7 @@ fn shutdown_cuts_calls_that_hang() {
         let hanging = server.connect().await;
         let (hung, mut body) = hanging.begin("Hold", &[]).await.unwrap();
         body.send_data(framed(b"y"), true).unwrap();
-        hanging.assert_usable().await;
+        server.wait_for_held_call().await;
         let mut http = server.raw().await;
         http.write_all(b"GET /x HTTP/1.1\r\nHost: a\r\n\r\n")
             .await

@@ -33,6 +33,13 @@ pub(super) fn run(test: impl Future<Output = ()>) {
     });
 }
 
+/// Waits until `condition` holds. A finished call proves nothing about other streams: clients may reorder their frames.
+pub(super) async fn wait_until(condition: impl Fn() -> bool) {
+    while !condition() {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
 /// Answers every request with its own path.
 struct PathHandler;
 
@@ -100,6 +107,11 @@ impl TestServer {
         let (sender, connection) = builder.handshake(socket).await.unwrap();
         let ended = tokio::spawn(async move { connection.await.err() });
         Client { sender, ended }
+    }
+
+    /// Waits until a call of `Hold` has reached the service.
+    pub(super) async fn wait_for_held_call(&self) {
+        wait_until(|| !self.seen.held.lock().unwrap().is_empty()).await;
     }
 
     pub(super) async fn raw(&self) -> TcpStream {

@@ -87,12 +87,17 @@ impl Service for Echo {
             }
             "Here" => {
                 let seen = Arc::clone(&self.seen);
-                reply.run_here(move || {
+                let work = move || {
                     seen.ran_here.fetch_add(1, Ordering::SeqCst);
                     Ok(Body::encode(HERE_BYTES, |buffer| {
                         buffer.put_bytes(7, HERE_BYTES);
                     }))
-                });
+                };
+                if message == "queued" {
+                    reply.run(work);
+                } else {
+                    reply.run_here(work);
+                }
             }
             _ => drop(reply),
         }

@@ -3,10 +3,13 @@
 use std::sync::atomic::Ordering;
 
 use bytes::{Bytes, BytesMut};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::client::{collect, framed, next_message, run, start};
+use super::client::{collect, framed, next_message, run, start, wait_until};
 use super::echo::{FLOOD_MESSAGE_BYTES, HERE_BYTES};
+use super::encoder::frame;
 use crate::connection::UNSENT_BYTES_MAX;
+use crate::frames::{DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE, SETTINGS};
 use crate::{Body, Room, STREAM_QUEUED_BYTES_MAX, STREAM_QUEUED_MESSAGES_MAX};
 use crate::{STREAM_REQUESTS_MAX, StreamSink};
 
@@ -40,8 +43,8 @@ fn stream_that_never_reads_costs_bounded_memory() {
         }
         assert!(server.seen.room_calls.load(Ordering::SeqCst) > 1);
         drop((replies, body));
+        wait_until(|| server.seen.closed.load(Ordering::SeqCst) == 1).await;
         client.assert_usable().await;
-        assert_eq!(server.seen.closed.load(Ordering::SeqCst), 1);
     });
 }
 
@@ -80,7 +83,7 @@ fn answers_made_at_once_are_no_more_than_may_wait() {
         }
         other.assert_usable().await;
         assert!(
-            made() * HERE_BYTES <= UNSENT_BYTES_MAX + 2 * HERE_BYTES,
+            made() * HERE_BYTES <= UNSENT_BYTES_MAX + HERE_BYTES,
             "{} are made",
             made()
         );
@@ -96,6 +99,32 @@ fn answers_made_at_once_are_no_more_than_may_wait() {
     });
 }
 
+/// Twice the limit was made when requests arrived with the preface, or when queued reads preceded immediate ones.
+#[test]
+fn reply_limit_holds_for_any_order_of_reads() {
+    const FIRST: &[u8] = b"\x83\x86\x44\x0f/test.Echo/Here\x5f\x10application/grpc";
+    const INDEXED: &[u8] = b"\x83\x86\xbf\xbe";
+    run(async {
+        for queued in [0, 16] {
+            let server = start(|_| {});
+            let mut bytes = [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat();
+            for call in 0..60 {
+                let block = if call == 0 { FIRST } else { INDEXED };
+                let message = framed(if call < queued { b"queued" } else { b"" });
+                bytes.extend(frame(HEADERS, END_HEADERS, 2 * call + 1, block));
+                bytes.extend(frame(DATA, END_STREAM, 2 * call + 1, &message));
+            }
+            let mut socket = server.raw().await;
+            socket.write_all(&bytes).await.unwrap();
+            // The server writes only after it has handled everything that it has read.
+            socket.read_u8().await.unwrap();
+            let made = || server.seen.ran_here.load(Ordering::SeqCst);
+            wait_until(|| made() * HERE_BYTES > UNSENT_BYTES_MAX).await;
+            assert_eq!(made(), UNSENT_BYTES_MAX / HERE_BYTES + 1, "{queued} queued");
+        }
+    });
+}
+
 #[test]
 fn requests_beyond_the_credit_wait_in_the_connection() {
     run(async {
@@ -107,6 +136,7 @@ fn requests_beyond_the_credit_wait_in_the_connection() {
             requests.send_data(framed(b"request"), false).unwrap();
         }
         requests.send_data(Bytes::new(), true).unwrap();
+        wait_until(|| server.seen.credits.lock().unwrap().len() >= STREAM_REQUESTS_MAX).await;
         client.assert_usable().await;
         let credits = std::mem::take(&mut *server.seen.credits.lock().unwrap());
         assert_eq!(credits.len(), STREAM_REQUESTS_MAX);
