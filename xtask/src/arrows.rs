@@ -35,6 +35,15 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "kvorum-traces",
+        &[
+            "kvorum-proto",
+            "kvorum-client",
+            "kvorum-config",
+            "kvorum-transport",
+        ],
+    ),
+    (
         "kvorum-runtime",
         &[
             "kvorum-client",
@@ -71,6 +80,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "kvorum-metrics",
             "kvorum-config",
             "kvorum-transport",
+            "kvorum-traces",
             "kvorum-runtime",
             "kvorum-api",
         ],
@@ -102,7 +112,16 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     ("kvorum-e2e", &["kvorum-proto"]),
     ("kvorum-bench", &["kvorum-client", "kvorum-proto"]),
-    ("kvorum-fuzz", &["kvorum-proto", "kvorum-storage"]),
+    (
+        "kvorum-fuzz",
+        &[
+            "kvorum-proto",
+            "kvorum-storage",
+            "kvorum-member",
+            "kvorum-transport",
+            "kvorum-runtime",
+        ],
+    ),
     ("xtask", &[]),
 ];
 

@@ -38,7 +38,7 @@ struct Peer {
     build: fn(&Path) -> Result<()>,
 }
 
-const PEERS: [Peer; 10] = [
+const PEERS: [Peer; 11] = [
     Peer {
         name: "etcd-3.7.1",
         sources: &["go/go.mod", "go/go.sum"],
@@ -78,6 +78,15 @@ const PEERS: [Peer; 10] = [
         name: "client-go",
         sources: &["go"],
         build: build_go_clients,
+    },
+    Peer {
+        name: "wire-tools",
+        sources: &["wire"],
+        build: |folder| {
+            // `tool` stands for the tools of the module: h2spec. `cmd/pprof` is what `go tool pprof` runs.
+            let [ours, tools, pprof] = ["./...", "tool", "cmd/pprof"].map(Path::new);
+            go_build("wire", &[&folder.join(""), ours, tools, pprof])
+        },
     },
     Peer {
         name: "client-rust",

@@ -185,6 +185,19 @@ impl Client {
         }
     }
 
+    /// Calls any unary method by its path, such as `/grpc.health.v1.Health/Check`. Like a write, the request is sent
+    /// again only if no server has seen it.
+    ///
+    /// # Errors
+    /// The server refuses the call, or the timeout expires.
+    pub async fn call_method<A: Message + Default>(
+        &self,
+        path: &'static str,
+        request: &impl Message,
+    ) -> Result<A, Error> {
+        self.call(&Method::new(path, Retry::Once), request).await
+    }
+
     pub(crate) fn requires_leader(&self) -> bool {
         self.require_leader
     }

@@ -120,7 +120,6 @@ const NO_BACKEND: &str =
 const NO_GATEWAY: &str = "the JSON gateway is not there yet and stays off";
 const DISCOVERY: &str = "the discovery service is called without TLS";
 const AUTH: &str = "authentication is not there yet";
-const TRACING: &str = "it tunes --enable-distributed-tracing, which is not there yet";
 const OLD: &str = "it belongs to older releases";
 
 /// The flags by section: name, kind and field, default, class; then the help.
@@ -384,32 +383,32 @@ pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
     ("Profiling and monitoring", &[
         flag("enable-pprof",
             Bool(|c| &mut c.enable_pprof),
-            "false", NoEffect("profiles of a Go program cannot be had from this one"),
-            "Serve profiles of the process."),
+            "false", Works,
+            "Serve CPU profiles at /debug/pprof/ on the client URLs."),
         flag("metrics", Text(|c| &mut c.metrics), "basic", Works,
             "'basic', or 'extensive' to add histograms of gRPC calls."),
         flag("listen-metrics-urls", Urls(|c| &mut c.listen_metrics_urls), "", Works,
             "More URLs to listen on, for metrics and health alone."),
         flag("enable-distributed-tracing",
             Bool(|c| &mut c.tracing.enabled),
-            "false", Refused("tracing is not there yet"),
-            "Send traces to a collector."),
+            "false", Works,
+            "Send OpenTelemetry traces of gRPC calls to a collector."),
         flag("distributed-tracing-address",
             Text(|c| &mut c.tracing.address),
-            "localhost:4317", NoEffect(TRACING),
-            "Address of the collector."),
+            "localhost:4317", Works,
+            "Address of the collector's OTLP/gRPC port."),
         flag("distributed-tracing-service-name",
             Text(|c| &mut c.tracing.service_name),
-            "etcd", NoEffect(TRACING),
+            "etcd", Works,
             "Name of the service in traces."),
         flag("distributed-tracing-instance-id",
             Text(|c| &mut c.tracing.instance_id),
-            "", NoEffect(TRACING),
+            "", Works,
             "Name of this process in traces."),
         flag("distributed-tracing-sampling-rate",
             Number(|c| &mut c.tracing.sampling_rate),
-            "0", NoEffect(TRACING),
-            "Traces per million calls."),
+            "0", Works,
+            "Traces per million calls that have no 'traceparent'."),
     ]),
     ("Logging", &[
         flag("logger", Text(|c| &mut c.log.logger), "zap", Works,
@@ -422,12 +421,12 @@ pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
             "'json' or 'console'."),
         flag("enable-log-rotation",
             Bool(|c| &mut c.log.rotation),
-            "false", Refused("rotation is not there yet; use logrotate with copytruncate"),
-            "Rotate the log file."),
+            "false", Works,
+            "Rotate the one file in --log-outputs."),
         flag("log-rotation-config-json",
             Text(|c| &mut c.log.rotation_json),
-            "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}", NoEffect("it tunes --enable-log-rotation, which is not there yet"),
-            "When and how the log file is rotated."),
+            "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}", Works,
+            "Rotation as JSON: maxsize in MiB, maxage in days, maxbackups in files (0 keeps all)."),
     ]),
     ("Features and maintenance", &[
         flag("feature-gates", Gates, "", Works,

@@ -527,10 +527,6 @@ fn tls_that_contradicts_itself_is_refused_with_the_texts_of_etcd() {
 
 #[test]
 fn what_is_not_there_yet_is_refused_by_name() {
-    check_refused(
-        &["--enable-distributed-tracing"],
-        "--enable-distributed-tracing is not supported by this release: tracing is not there yet",
-    );
     let mut refused = 0;
     for flag in flags::all().filter(|flag| matches!(flag.class, Class::Refused(_))) {
         refused += 1;

@@ -96,6 +96,7 @@ fn check_logging(config: &Config) -> Result<(), Invalid> {
                 "--log-outputs requires a single file path when --log-rotate-config-json is defined",
             );
         }
+        log::check_rotation(&settings.rotation_json).map_err(|error| Invalid(error.to_string()))?;
     }
     if settings.outputs.len() > 1 && settings.outputs.contains(OsStr::new("systemd/journal")) {
         let names: Vec<_> = settings.outputs.iter().collect();

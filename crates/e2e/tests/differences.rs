@@ -112,7 +112,7 @@ fn methods_that_are_missing_say_so_and_the_connection_lives() {
 
 #[test]
 fn pages_that_are_missing_are_not_found() {
-    let server = ours(&["--log-level=debug", "--enable-pprof"]);
+    let server = ours(&[]);
     for path in MISSING_PAGES {
         let page = get(server.port(), path).expect("a page");
         assert_eq!((page.status, page.body.trim()), (404, "404 page not found"));

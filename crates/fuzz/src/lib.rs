@@ -1,12 +1,13 @@
-//! Files that nobody wrote, given to everything that reads files.
+//! Damaged input for everything that parses files or network bytes.
 //!
-//! A target ([`Target`]) is a function from bytes to nothing: it reads them as a file and panics when a
+//! A target ([`Target`]) is a function from bytes to nothing: it parses them and panics when a
 //! promise is broken. Whatever the bytes, no reader panics, takes more memory than the file is long
 //! for, or goes on forever; what opens without complaint is coherent in itself. The functions are the
 //! entry that any fuzzing engine wants; the engine here ([`Fuzzer`]) is a small one of our own that
 //! needs nothing beside the stable compiler. It spoils valid files, and makes their checksums right
 //! again in half of the cases, because a reader behind a checksum would otherwise see little.
 
+mod network;
 mod random;
 mod seeds;
 mod targets;

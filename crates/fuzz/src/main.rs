@@ -13,7 +13,8 @@ const LINE_INPUTS: u64 = 100_000;
 fn main() -> ExitCode {
     let mut words = std::env::args().skip(1);
     let Some(target) = words.next().and_then(|name| Target::of_name(&name)) else {
-        eprintln!("usage: fuzz segment|manifest|bolt [SEED [INPUTS]] | @FILE");
+        let names = Target::ALL.map(|target| format!("{target:?}").to_lowercase());
+        eprintln!("usage: fuzz {} [SEED [INPUTS]] | @FILE", names.join("|"));
         return ExitCode::from(2);
     };
     let word = words.next().unwrap_or_default();

@@ -7,10 +7,11 @@ use bytes::Bytes;
 use kvorum_storage::bolt::{ReadError, Reader, Source};
 use kvorum_storage::checkpoint::Manifest;
 use kvorum_storage::segment::{Damage, MergedKeys, Scrub, Segment};
+use kvorum_transport::fuzzing;
 
-use crate::seeds;
+use crate::{network, seeds};
 
-/// Something that reads files.
+/// A parser of files or network bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
     /// A segment of the history.
@@ -19,11 +20,30 @@ pub enum Target {
     Manifest,
     /// A database file of etcd.
     Bolt,
+    /// An HTTP/1 connection.
+    Http1,
+    /// An HTTP/2 connection.
+    Http2,
+    /// A compressed header block.
+    Hpack,
+    /// The messages of a gRPC call.
+    Grpc,
+    /// A stream of raft messages from a peer.
+    Peer,
 }
 
 impl Target {
     /// All of them.
-    pub const ALL: [Target; 3] = [Target::Segment, Target::Manifest, Target::Bolt];
+    pub const ALL: [Target; 8] = [
+        Target::Segment,
+        Target::Manifest,
+        Target::Bolt,
+        Target::Http1,
+        Target::Http2,
+        Target::Hpack,
+        Target::Grpc,
+        Target::Peer,
+    ];
 
     /// The target of this name, in lower case.
     #[must_use]
@@ -42,6 +62,11 @@ impl Target {
             Target::Segment => segment(bytes),
             Target::Manifest => manifest(bytes),
             Target::Bolt => bolt(bytes),
+            Target::Http1 => fuzzing::http1(bytes),
+            Target::Http2 => fuzzing::http2(bytes),
+            Target::Hpack => fuzzing::header_block(bytes),
+            Target::Grpc => network::grpc(bytes),
+            Target::Peer => kvorum_runtime::peer::fuzzing::stream(bytes),
         }
     }
 
@@ -51,6 +76,11 @@ impl Target {
             Target::Segment => seeds::segments(),
             Target::Manifest => seeds::manifests(),
             Target::Bolt => seeds::databases(),
+            Target::Http1 => network::http1_requests(),
+            Target::Http2 => network::http2_connections(),
+            Target::Hpack => network::header_blocks(),
+            Target::Grpc => network::grpc_calls(),
+            Target::Peer => network::peer_streams(),
         }
     }
 
@@ -60,6 +90,7 @@ impl Target {
             Target::Segment => seal_segment(file),
             Target::Manifest => seal_manifest(file),
             Target::Bolt => seal_bolt(file),
+            _ => None,
         };
         // A file that has no place for a checksum stays as it is.
         let _ = sealed;

@@ -16,6 +16,7 @@ mod encode;
 mod events;
 mod line;
 mod output;
+mod rotation;
 mod settings;
 mod writer;
 
@@ -37,6 +38,7 @@ pub use writer::dropped_lines;
 use encode::{Entry, Format};
 use events::Events;
 use output::Output;
+use rotation::Policy;
 use writer::Writer;
 
 /// The status of a process that ended in a panic, as in Go.
@@ -61,6 +63,9 @@ pub enum LogError {
     /// `--log-format` is none of the formats.
     #[error("unknown log format: {0}, supported values json, console")]
     Format(String),
+    /// `--log-rotation-config-json` is invalid.
+    #[error("{0}")]
+    Rotation(String),
     /// A log file cannot be opened.
     #[error("couldn't open sink {path:?}: {source}")]
     File {
@@ -93,6 +98,14 @@ pub fn check_format(text: &str) -> Result<(), LogError> {
     Format::parse(text)
         .map(|_| ())
         .ok_or_else(|| LogError::Format(text.to_owned()))
+}
+
+/// Checks a value of `--log-rotation-config-json`.
+///
+/// # Errors
+/// It is not a JSON object of the known settings.
+pub fn check_rotation(json: &str) -> Result<(), LogError> {
+    Policy::parse(json).map(drop).map_err(LogError::Rotation)
 }
 
 /// Sets up the log of the process and the panic hook.
@@ -148,10 +161,14 @@ impl Logger {
         let lowest = check_level(&settings.level)?;
         let format = Format::parse(&settings.format)
             .ok_or_else(|| LogError::Format(settings.format.clone()))?;
+        let rotation = settings
+            .rotation
+            .then(|| Policy::parse(&settings.rotation_json));
+        let rotation = rotation.transpose().map_err(LogError::Rotation)?;
         Ok(Self {
             lowest,
             format,
-            outputs: open_outputs(&settings.outputs)?,
+            outputs: open_outputs(&settings.outputs, rotation)?,
         })
     }
 
@@ -178,7 +195,10 @@ impl Logger {
 
 /// Opens the outputs of `--log-outputs`. `/dev/null` among them discards everything, and two
 /// names of standard error are one output.
-fn open_outputs(names: &BTreeSet<OsString>) -> Result<Vec<Writer>, LogError> {
+fn open_outputs(
+    names: &BTreeSet<OsString>,
+    rotation: Option<Policy>,
+) -> Result<Vec<Writer>, LogError> {
     let has = |name: &str| names.contains(OsStr::new(name));
     if has("/dev/null") {
         return Ok(Vec::new());
@@ -192,10 +212,15 @@ fn open_outputs(names: &BTreeSet<OsString>) -> Result<Vec<Writer>, LogError> {
             Some("default" | "stderr") => continue,
             Some("stdout") => Output::Stdout,
             Some("systemd/journal") => Output::journal().map_err(LogError::Journal)?,
-            _ => Output::file(name).map_err(|source| LogError::File {
-                path: name.clone(),
-                source,
-            })?,
+            _ => rotation
+                .map_or_else(
+                    || Output::file(name),
+                    |policy| Output::rotated_file(name.as_ref(), policy),
+                )
+                .map_err(|source| LogError::File {
+                    path: name.clone(),
+                    source,
+                })?,
         };
         outputs.push(Writer::start(output));
     }

@@ -15,6 +15,7 @@ use rustix::io::Errno;
 
 use super::encode::Entry;
 use super::line::Level;
+use super::rotation::{Policy, Rotation};
 
 /// Where the journal listens.
 const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
@@ -38,6 +39,7 @@ pub(super) struct LogFile {
     file: File,
     /// Whether the last line was cut off, as on a full disk.
     torn: bool,
+    rotation: Option<Rotation>,
 }
 
 impl Output {
@@ -45,6 +47,18 @@ impl Output {
     pub(super) fn file(path: impl AsRef<Path>) -> io::Result<Self> {
         let file = OpenOptions::new().append(true).create(true).open(path)?;
         Ok(Self::File(LogFile::new(file)))
+    }
+
+    /// Opens a log file that is rotated. Devices and pipes are opened without rotation.
+    pub(super) fn rotated_file(path: &Path, policy: Policy) -> io::Result<Self> {
+        if path.metadata().is_ok_and(|found| !found.is_file()) {
+            return Self::file(path);
+        }
+        let (file, rotation) = Rotation::open(path, policy)?;
+        Ok(Self::File(LogFile {
+            rotation: Some(rotation),
+            ..LogFile::new(file)
+        }))
     }
 
     /// Connects to the journal.
@@ -71,13 +85,20 @@ impl Output {
 
 impl LogFile {
     pub(super) fn new(file: File) -> Self {
-        Self { file, torn: false }
+        Self {
+            file,
+            torn: false,
+            rotation: None,
+        }
     }
 
     fn write(&mut self, text: &str) -> io::Result<()> {
         if self.torn {
             write_all(self.file.as_fd(), &mut "\n".as_bytes())?;
             self.torn = false;
+        }
+        if let Some(rotation) = &mut self.rotation {
+            rotation.before_write(&mut self.file, text.len());
         }
         let mut rest = text.as_bytes();
         let written = write_all(self.file.as_fd(), &mut rest);
@@ -95,7 +116,9 @@ fn write_all(output: BorrowedFd<'_>, bytes: &mut &[u8]) -> io::Result<()> {
             Ok(length) => *bytes = &bytes[length..],
             Err(Errno::INTR) => {}
             Err(Errno::AGAIN) => {
-                poll(&mut [PollFd::new(&output, PollFlags::OUT)], None)?;
+                rustix::io::retry_on_intr(|| {
+                    poll(&mut [PollFd::new(&output, PollFlags::OUT)], None)
+                })?;
             }
             Err(error) => return Err(error.into()),
         }

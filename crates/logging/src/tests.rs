@@ -41,7 +41,7 @@ fn a_file_gets_lines_from_the_level_on() {
 
 #[test]
 fn dev_null_discards_everything() {
-    let outputs = open_outputs(&BTreeSet::from(["/dev/null".into(), "stderr".into()]));
+    let outputs = open_outputs(&BTreeSet::from(["/dev/null".into(), "stderr".into()]), None);
     assert!(outputs.expect("nothing to open").is_empty());
 }
 

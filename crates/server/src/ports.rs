@@ -14,6 +14,7 @@ use kvorum_config::version;
 use kvorum_config::{Config, Url};
 use kvorum_metrics::Metrics;
 use kvorum_runtime::{Identity, Member, Running};
+use kvorum_traces::Tracer;
 use kvorum_transport::{
     Address, Gate, HttpHandler, Listener, ListenerConfig, Server, Service, Settings, Side,
     TlsServer,
@@ -188,6 +189,7 @@ pub(crate) fn open(
     member: &Member,
     metrics: Arc<Metrics>,
     connections_max: Option<u64>,
+    tracer: Option<&Tracer>,
 ) -> Open {
     let http = |paths| -> Arc<dyn HttpHandler> {
         let facts = Arc::new(MemberFacts(member.clone()));
@@ -198,7 +200,7 @@ pub(crate) fn open(
             Arc::clone(&metrics),
         ))
     };
-    let grpc = || -> Arc<dyn Service> { Arc::clone(&services) as Arc<dyn Service> };
+    let services: Arc<dyn Service> = services;
     let mut client_ports = Vec::new();
     let mut listeners = Vec::new();
     for (offer, mut listener) in bound.listeners {
@@ -213,6 +215,10 @@ pub(crate) fn open(
                 is_plain: listener.takes_plain(),
             });
         }
+        let grpc = || match tracer {
+            Some(tracer) => tracer.wrap(Arc::clone(&services), &listener.local_address()),
+            None => Arc::clone(&services),
+        };
         let (service, handler) = match offer {
             Offer::Clients => (Some(grpc()), Some(http(Paths::Client))),
             Offer::Grpc => (Some(grpc()), None),
@@ -241,6 +247,7 @@ fn http_options(config: &Config) -> HttpOptions {
         host_whitelist: config.host_whitelist.iter().cloned().collect(),
         server_version: version::ETCD,
         kvorum_version: version::KVORUM,
+        serves_profiles: config.enable_pprof || config.log.level == "debug",
     }
 }
 

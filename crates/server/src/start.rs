@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use kvorum_member::cluster::CLUSTER_VERSION;
 use kvorum_member::quota::Quota;
 use kvorum_mvcc::watch;
@@ -30,6 +31,7 @@ use kvorum_runtime::{
     Member, MemberSettings, PeerSettings, Requests, Running, Settings, Start, StopReason,
     auto_compaction, disk_space, freed, handover, promotion, versions,
 };
+use kvorum_traces::Tracer;
 use kvorum_transport::Server;
 
 /// How the life of a member ended.
@@ -64,6 +66,8 @@ fn serve_until_end(config: &Config, small_pages: Option<SmallPages>) -> anyhow::
         .build()?;
     runtime.spawn(freed::look_after_memory(small_pages));
     let metrics = Arc::new(Metrics::new(config.metrics == "extensive"));
+    let tracer = Tracer::start(&config.tracing, runtime.handle())
+        .context("invalid --distributed-tracing-address")?;
     // Ports are taken first: an address in use is told before anything is written.
     let bound = runtime
         .block_on(async { ports::bind(config, security.server.as_ref(), &client_security) })?;
@@ -71,7 +75,19 @@ fn serve_until_end(config: &Config, small_pages: Option<SmallPages>) -> anyhow::
     let surroundings = (runtime.handle(), security.dialer);
     let running = start(config, &mut directory, &metrics, surroundings)?;
     runtime.spawn(disk_space::watch(running.member.clone(), disk));
-    runtime.block_on(live(config, running, bound, metrics, connections_max))
+    let life = live(
+        config,
+        running,
+        bound,
+        metrics,
+        connections_max,
+        tracer.as_ref(),
+    );
+    let ended = runtime.block_on(life);
+    if let Some(tracer) = tracer {
+        runtime.block_on(tracer.finish());
+    }
+    ended
 }
 
 /// From a data directory to a member whose threads run.
@@ -141,6 +157,7 @@ async fn live(
     mut bound: ports::Bound,
     metrics: Arc<Metrics>,
     connections_max: Option<u64>,
+    tracer: Option<&Tracer>,
 ) -> anyhow::Result<End> {
     let mut signals = Signals::take_over()?;
     let member = running.member.clone();
@@ -162,7 +179,15 @@ async fn live(
         tokio::runtime::Handle::current(),
     );
     let services = Arc::new(Services(api));
-    let server = ports::open(config, bound, services, &member, metrics, connections_max);
+    let server = ports::open(
+        config,
+        bound,
+        services,
+        &member,
+        metrics,
+        connections_max,
+        tracer,
+    );
     let stopped = tokio::select! {
         published = publish(config, &member) => match published {
             Ok(()) => None,

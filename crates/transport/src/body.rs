@@ -3,7 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{Code, Status};
-use crate::arena;
+use crate::{arena, gzip};
 
 /// Length of the prefix before each gRPC message: one flag byte, four bytes of big-endian length.
 pub(super) const PREFIX_BYTES: usize = 5;
@@ -14,6 +14,10 @@ pub const REPLY_BYTES_MAX: usize = i32::MAX as usize;
 /// Messages up to this size are copied behind their prefix, so that they leave as one piece; larger ones are
 /// sent as they are, after a piece that holds only the prefix.
 const COPIED_BYTES_MAX: usize = 4 * 1024;
+
+/// Sizes of replies that are compressed for clients that use gzip. Smaller ones gain little; larger ones would stall the
+/// connection's thread and could not be encoded while they are sent.
+const GZIPPED_BYTES: std::ops::RangeInclusive<usize> = 1024..=4 * 1024 * 1024;
 
 /// One reply message with its gRPC prefix.
 #[derive(Debug)]
@@ -165,6 +169,21 @@ impl Body {
             rest: None,
             has_neighbours: false,
         }
+    }
+
+    /// Compresses the reply if that pays off. gRPC lets the sender decide for each message.
+    #[cold]
+    pub(super) fn gzipped(self) -> Self {
+        if !GZIPPED_BYTES.contains(&self.written_bytes()) {
+            return self;
+        }
+        let message = self.into_message();
+        let compressed = gzip::compress(&message);
+        if compressed.len() >= message.len() {
+            return Self::from_encoded(message);
+        }
+        let length = (compressed.len() as u32).to_be_bytes();
+        Self::bare([&[1][..], &length, &compressed].concat().into())
     }
 
     /// Refuses a reply that is too large to send.

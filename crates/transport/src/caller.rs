@@ -4,16 +4,14 @@
 //! connection's task: reads run in it, not on the thread that confirmed them.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::future::{pending, poll_fn};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
 use bytes::Bytes;
-use tokio::sync::oneshot;
 
-use super::completion::{Completion, Completions};
+use super::completion::{Completion, Completions, Observer};
 use super::routes::Routes;
 use super::service::in_turn;
 use super::stream::{Next, StreamOutput};
@@ -82,6 +80,9 @@ impl Caller {
         };
         let result = result.and_then(|body| body.check_size().map(|()| body));
         call_metrics.set_result(&result);
+        for observer in reply.observers.drain(..) {
+            observer(&result);
+        }
         let body = result?;
         self.0.metrics.sent(index, body.written_bytes());
         Ok(body.into_message())
@@ -180,8 +181,7 @@ impl Drop for CallMetrics {
 struct PendingReply {
     completions: Arc<Completions>,
     batch: VecDeque<Completion>,
-    /// Dropped with the call, which notifies the receivers.
-    kept: Vec<oneshot::Sender<Infallible>>,
+    observers: Vec<Observer>,
 }
 
 impl PendingReply {
@@ -191,7 +191,7 @@ impl PendingReply {
                 match completion {
                     Completion::Reply { result, .. } => return Poll::Ready(result),
                     Completion::Run { work, .. } => return Poll::Ready(work()),
-                    Completion::Closed { kept, .. } => self.kept.push(kept),
+                    Completion::Observe { observer, .. } => self.observers.push(observer),
                     Completion::Poll { .. } | Completion::Page { .. } => {}
                 }
             }
@@ -340,6 +340,7 @@ impl StreamingCall {
 impl Drop for StreamingCall {
     fn drop(&mut self) {
         self.output.close();
+        self.handler.ended_with(self.call_metrics.code);
         self.handler.closed();
     }
 }

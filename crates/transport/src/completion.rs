@@ -8,12 +8,9 @@
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
-
-use tokio::sync::oneshot;
 
 use super::{Body, HttpResponse, Status};
 
@@ -72,6 +69,9 @@ fn wake(waker: Waker) {
 /// A read that the connection's task executes itself.
 pub(super) type Work = Box<dyn FnOnce() -> Result<Body, Status> + Send>;
 
+/// Called with the result that the client gets, or dropped if the call is canceled.
+pub(super) type Observer = Box<dyn FnOnce(&Result<Body, Status>) + Send>;
+
 /// What a connection is told. `stream` is the HTTP/2 stream id, never used twice on a connection.
 pub(super) enum Completion {
     /// The answer to a unary call.
@@ -81,11 +81,8 @@ pub(super) enum Completion {
     },
     /// Work whose result is the answer to a unary call.
     Run { stream: u32, work: Work },
-    /// Keep this as long as the unary call is with the service: somebody wants to know when it is over.
-    Closed {
-        stream: u32,
-        kept: oneshot::Sender<Infallible>,
-    },
+    /// Registers an observer of a unary call.
+    Observe { stream: u32, observer: Observer },
     /// The answer to a request for a page.
     Page { stream: u32, response: HttpResponse },
     /// Something about this stream may go on: replies wait, data arrived, the window opened.

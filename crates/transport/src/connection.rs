@@ -21,9 +21,9 @@ use bytes::Bytes;
 use tokio::io::ReadBuf;
 use tokio::time::Sleep;
 
-use super::HttpHandler;
 use super::completion::{Completion, Completions, Work};
 use super::frames::{ErrorCode, PREFACE};
+use super::framing::MessageDecoder;
 use super::head::{self, Head, Refusal};
 use super::http2::{Event, Http2};
 use super::keepalive::Keepalive;
@@ -36,6 +36,7 @@ use super::stream::StreamState;
 use super::stream_call::{Progress, StreamCall, StreamParts};
 use super::unary::{Answering, Gathering};
 use super::{Body, Call as CallHead, Code, GRPC_OVERHEAD_BYTES, MethodKind, Peer};
+use super::{HttpHandler, HttpResponse};
 use super::{ReplySink, Service, Settings, Status, StreamSink, Turn};
 use kvorum_config::Span;
 use kvorum_metrics::GrpcMetrics;
@@ -112,6 +113,8 @@ pub(super) struct Connection {
     heard: bool,
     /// The client was told why the connection ends: nothing but that is to be written.
     broken: bool,
+    /// Compressed requests may be a thousand times the work of their size, so the task yields after every read.
+    has_used_gzip: bool,
 }
 
 impl Connection {
@@ -142,6 +145,7 @@ impl Connection {
             pings: PingGuard::new(settings.keepalive_min_time),
             heard: false,
             broken: false,
+            has_used_gzip: false,
             shared,
         };
         let shared = Arc::clone(&connection.shared);
@@ -170,6 +174,11 @@ impl Connection {
             count_cancelled(&self.shared.metrics, &call);
         }
         &mut self.socket
+    }
+
+    /// Panics with the rule that broke. For fuzzing.
+    pub(super) fn check_invariants(&self) {
+        self.http2.check_invariants();
     }
 
     /// Takes bytes of the client.
@@ -222,7 +231,7 @@ impl Connection {
                 data,
                 ended,
             } => self.data(turn, stream, data, ended),
-            Event::Reset(call) => self.cancel(&call),
+            Event::Reset(mut call) => self.cancel(&mut call),
             Event::Ping => {
                 if self.http2.outbox.take_answered() {
                     self.pings.forgive();
@@ -239,8 +248,10 @@ impl Connection {
     }
 
     fn begin(&mut self, turn: &mut Turn, stream: u32, head: Arc<Head>, ended: bool) {
-        let Head::Call(found) = &*head else {
-            return self.begin_page(stream, head, ended);
+        let found = match &*head {
+            Head::Call(found) => found,
+            Head::NotGrpc(response) => return self.explain(stream, ended, response),
+            _ => return self.begin_page(stream, head, ended),
         };
         let deadline = match head::deadline(found.timeout) {
             Ok(deadline) => deadline,
@@ -254,11 +265,11 @@ impl Connection {
                 self.next_deadline = Some(deadline);
             }
         }
-        let index = found.index;
+        let (index, uses_gzip) = (found.index, found.uses_gzip);
         if found.method.kind == MethodKind::Unary {
             let started = self.shared.metrics.started(index);
             let gathering = Gathering::new(head, index, deadline, started);
-            self.http2.open(stream, ended, Call::Gathering(gathering));
+            self.open_call(stream, ended, uses_gzip, Call::Gathering(gathering));
             if ended {
                 self.data(turn, stream, &[], ended);
             }
@@ -279,11 +290,29 @@ impl Connection {
             state,
             handler,
             ended,
-            message_bytes_max: self.message_bytes_max(),
+            decoder: MessageDecoder::new(self.message_bytes_max(), uses_gzip),
             metrics: Arc::clone(&self.shared.metrics),
         });
-        self.http2.open(stream, ended, Call::Draining);
+        self.open_call(stream, ended, uses_gzip, Call::Draining);
         self.stream(turn, stream, Box::new(streaming));
+    }
+
+    #[inline]
+    fn open_call(&mut self, stream: u32, ended: bool, uses_gzip: bool, call: Call) {
+        self.http2.open(stream, ended, call);
+        if uses_gzip {
+            self.has_used_gzip = true;
+            self.http2.use_gzip(stream);
+        }
+    }
+
+    /// Answers a request for a page on a connection that serves none.
+    fn explain(&mut self, stream: u32, ended: bool, response: &HttpResponse) {
+        if !self.may_make_replies() {
+            return self.http2.refuse_stream(stream);
+        }
+        self.http2.open(stream, ended, Call::Draining);
+        drop(self.http2.answer_page(stream, response.clone()));
     }
 
     fn begin_page(&mut self, stream: u32, head: Arc<Head>, ended: bool) {
@@ -403,6 +432,11 @@ impl Connection {
         self.shared.metrics.handled(index, code, started);
         self.warn_if_slow(index, started.elapsed(), &result);
         if let Some(call) = self.http2.call(stream) {
+            if let Call::Answering(answering) = call {
+                while let Some(observer) = answering.observers.pop() {
+                    observer(&result);
+                }
+            }
             *call = Call::Draining;
         }
         match result {
@@ -442,9 +476,9 @@ impl Connection {
                 self.put_off.push_back((stream, work));
             }
             Completion::Run { stream, work } => self.run(stream, work),
-            Completion::Closed { stream, kept } => {
+            Completion::Observe { stream, observer } => {
                 if let Some(Call::Answering(answering)) = self.http2.call(stream) {
-                    answering.kept.push(kept);
+                    answering.observers.push(observer);
                 }
             }
             Completion::Page { stream, response } => {
@@ -474,7 +508,10 @@ impl Connection {
     }
 
     /// A stream was reset. Streaming calls hear of it by being dropped.
-    fn cancel(&mut self, call: &Call) {
+    fn cancel(&mut self, call: &mut Call) {
+        if let Call::Streaming(streaming) = call {
+            streaming.release(&mut self.http2);
+        }
         self.abandoned += usize::from(matches!(call, Call::Answering(_)));
         count_cancelled(&self.shared.metrics, call);
     }
@@ -604,6 +641,10 @@ impl Connection {
             let mut news = false;
             if !socket_wakes {
                 match self.poll_requests(cx) {
+                    Requests::Came if self.has_used_gzip => {
+                        cx.waker().wake_by_ref();
+                        socket_wakes = true;
+                    }
                     Requests::Came => news = true,
                     Requests::None => socket_wakes = true,
                     Requests::PutOff => {}

@@ -4,7 +4,7 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use super::body::PREFIX_BYTES;
 use super::{Code, Status};
-use crate::arena;
+use crate::{arena, gzip};
 
 /// Room is made for so many times the bytes of a message that are there, so that a large one is not moved at every
 /// doubling, and a prefix that claims much costs no more than a fixed share of what was sent.
@@ -15,13 +15,16 @@ const ROOM_FACTOR: usize = 16;
 pub(super) struct MessageDecoder {
     /// Largest message accepted, in bytes.
     message_bytes_max: usize,
+    /// The call has announced gzip.
+    uses_gzip: bool,
     /// The data not yet cut. Its length is what really arrived, whatever the prefix claims.
     gathered: BytesMut,
 }
 
 impl MessageDecoder {
-    pub(super) fn new(message_bytes_max: usize) -> Self {
+    pub(super) fn new(message_bytes_max: usize, uses_gzip: bool) -> Self {
         Self {
+            uses_gzip,
             message_bytes_max,
             gathered: BytesMut::new(),
         }
@@ -31,7 +34,7 @@ impl MessageDecoder {
     /// goes the ordinary way.
     pub(super) fn only_message(data: &[u8], message_bytes_max: usize) -> Option<Bytes> {
         let (prefix, message) = data.split_first_chunk::<PREFIX_BYTES>()?;
-        let length = check_prefix(*prefix, message_bytes_max).ok()?;
+        let length = check_prefix(*prefix, message_bytes_max, false).ok()?;
         (length == message.len()).then(|| arena::copy(message))
     }
 
@@ -43,13 +46,14 @@ impl MessageDecoder {
     /// Takes the next whole message. `None`: more data is needed.
     ///
     /// # Errors
-    /// The message is too large, compressed or not gRPC. The call is over then.
+    /// The message is too large, does not decompress or is not gRPC. The call is over then.
     pub(super) fn next(&mut self) -> Result<Option<Bytes>, Status> {
         let data = &self.gathered;
         let Some((prefix, _)) = data.split_first_chunk::<PREFIX_BYTES>() else {
             return Ok(None);
         };
-        let length = check_prefix(*prefix, self.message_bytes_max)?;
+        let length = check_prefix(*prefix, self.message_bytes_max, self.uses_gzip)?;
+        let is_compressed = prefix[0] != 0;
         if data.len() - PREFIX_BYTES < length {
             let whole = PREFIX_BYTES + length;
             if self.gathered.capacity() < whole {
@@ -60,7 +64,11 @@ impl MessageDecoder {
             return Ok(None);
         }
         self.gathered.advance(PREFIX_BYTES);
-        Ok(Some(self.gathered.split_to(length).freeze()))
+        let message = self.gathered.split_to(length).freeze();
+        if is_compressed {
+            return gzip::decompress(&message, self.message_bytes_max).map(Some);
+        }
+        Ok(Some(message))
     }
 
     /// Whether a message has begun and is not whole. An incomplete prefix does not count: official servers read it
@@ -72,7 +80,11 @@ impl MessageDecoder {
 
 /// Checks a prefix and returns the length of the message behind it.
 /// Source: grpc-go `rpc_util.go`, `recvMsg` and `checkRecvPayload`.
-fn check_prefix(prefix: [u8; PREFIX_BYTES], message_bytes_max: usize) -> Result<usize, Status> {
+fn check_prefix(
+    prefix: [u8; PREFIX_BYTES],
+    message_bytes_max: usize,
+    uses_gzip: bool,
+) -> Result<usize, Status> {
     let [flag, length @ ..] = prefix;
     let length = u32::from_be_bytes(length) as usize;
     if length > message_bytes_max {
@@ -82,7 +94,7 @@ fn check_prefix(prefix: [u8; PREFIX_BYTES], message_bytes_max: usize) -> Result<
     }
     match flag {
         0 => Ok(length),
-        // An encoding was named is refused with the headers, so none was.
+        1 if uses_gzip => Ok(length),
         1 => Err(Status::new(
             Code::Internal,
             "grpc: compressed flag set with identity or empty encoding",
@@ -101,7 +113,7 @@ mod tests {
     /// Feeds `data` in pieces of every size; the messages and the end must not depend on it.
     fn check(data: &[u8], expected: &[&str], end: Result<bool, &str>) {
         for size in 1..=data.len() {
-            let mut decoder = MessageDecoder::new(10);
+            let mut decoder = MessageDecoder::new(10, false);
             let mut messages = Vec::new();
             let mut failure = None;
             for piece in data.chunks(size) {

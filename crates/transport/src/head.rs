@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use super::hpack::Fields;
 use super::metadata::{self, MalformedBinary};
 use super::routes::Routes;
-use super::{Code, HttpRequest, Metadata, Method, Status};
+use super::{Code, HttpRequest, HttpResponse, Metadata, Method, Status, answers};
 
 /// Digits of a timeout before its unit.
 const TIMEOUT_DIGITS_MAX: usize = 8;
@@ -45,6 +45,15 @@ pub(super) enum Head {
     Call(CallHead),
     /// A request for a page, on a connection that serves pages.
     Page(HttpRequest),
+    /// The same on a connection that does not, with its answer.
+    NotGrpc(HttpResponse),
+}
+
+impl Head {
+    /// Whether this is a call whose messages may be compressed.
+    pub(super) fn uses_gzip(&self) -> bool {
+        matches!(self, Self::Call(call) if call.uses_gzip)
+    }
 }
 
 /// A call as its headers describe it.
@@ -55,6 +64,7 @@ pub(super) struct CallHead {
     /// How long the caller waits.
     pub(super) timeout: Option<Duration>,
     pub(super) metadata: Metadata,
+    pub(super) uses_gzip: bool,
 }
 
 /// A request refused by its headers alone.
@@ -95,8 +105,8 @@ pub(super) fn read(fields: Fields, routes: &Routes, has_pages: bool) -> Head {
     let call = check(&parts).and_then(|timeout| {
         let found = routes.find(&String::from_utf8_lossy(&parts.path));
         let (index, method) = found.map_err(Refusal::of_call)?;
-        check_encoding(&parts.metadata)?;
         Ok(CallHead {
+            uses_gzip: check_encoding(&parts.metadata)?,
             index,
             method,
             timeout,
@@ -105,8 +115,48 @@ pub(super) fn read(fields: Fields, routes: &Routes, has_pages: bool) -> Head {
     });
     match call {
         Ok(call) => Head::Call(call),
+        Err(refusal) if parts.method != b"HEAD" && parts.content_type().is_empty() => {
+            Head::NotGrpc(explanation(&refusal))
+        }
         Err(refusal) => Head::Refused(refusal),
     }
+}
+
+/// A refusal with a body, since tools like `curl` show no gRPC status.
+fn explanation(refusal: &Refusal) -> HttpResponse {
+    let text =
+        "this connection serves only gRPC; pages need HTTP/1.1 or TLS, on a port that serves HTTP";
+    let mut response = answers::error(refusal.http_status, text);
+    response.headers.extend([
+        ("grpc-status", refusal.status.code().number().to_string()),
+        (
+            "grpc-message",
+            percent_encode(refusal.status.message()).into_owned(),
+        ),
+    ]);
+    response
+}
+
+/// The first `content-length` of a request, if it is a number.
+pub(super) fn content_length(fields: &Fields) -> Option<u64> {
+    let (_, value) = fields
+        .list
+        .iter()
+        .find(|(name, _)| name == "content-length")?;
+    parse_length(value)
+}
+
+fn parse_length(value: &[u8]) -> Option<u64> {
+    let digits = std::str::from_utf8(value).ok()?;
+    digits.parse().ok().filter(|_| !digits.starts_with('+'))
+}
+
+/// Whether the fields are valid as trailers, which excludes pseudo-headers.
+pub(super) fn are_trailers(fields: &Fields) -> bool {
+    fields
+        .list
+        .iter()
+        .all(|(name, value)| metadata::is_name(name) && metadata::is_value(value))
 }
 
 /// The fields of a request by their part in it. Nothing looks at the authority: etcdctl 3.4 sends a URL there, clients
@@ -123,6 +173,7 @@ impl Parts {
     fn new(fields: Fields) -> Option<Self> {
         let (mut method, mut path, mut scheme, mut authority) = (None, None, None, None);
         let mut regular = 0;
+        let length = content_length(&fields);
         for (name, value) in &fields.list {
             if !metadata::is_value(value) {
                 return None;
@@ -132,6 +183,7 @@ impl Parts {
                 if !metadata::is_name(name)
                     || OF_CONNECTIONS.contains(&&name[..])
                     || (name == "te" && value != "trailers")
+                    || (name == "content-length" && parse_length(value)? != length?)
                 {
                     return None;
                 }
@@ -239,14 +291,14 @@ pub(super) fn deadline(timeout: Option<Duration>) -> Result<Option<Instant>, Sta
     Ok(deadline)
 }
 
-/// Checks that the messages of a request to a known method are not compressed.
+/// Returns whether the messages of a call may be compressed with gzip.
 ///
 /// # Errors
-/// They are.
-fn check_encoding(metadata: &Metadata) -> Result<(), Refusal> {
+/// The call names another compression.
+fn check_encoding(metadata: &Metadata) -> Result<bool, Refusal> {
     let encoding = metadata.bytes("grpc-encoding").unwrap_or_default();
-    if matches!(encoding, b"" | b"identity") {
-        return Ok(());
+    if matches!(encoding, b"" | b"identity" | b"gzip") {
+        return Ok(encoding == b"gzip");
     }
     let encoding = String::from_utf8_lossy(encoding);
     let text = format!("grpc: Decompressor is not installed for grpc-encoding {encoding:?}");
@@ -381,6 +433,8 @@ mod tests {
                 true,
             ),
             (&[("te", "gzip")], false),
+            (&[("content-length", "+1")], false),
+            (&[("content-length", "1"), ("content-length", "2")], false),
             (&[("Upper", "x")], false),
             (&[("", "x")], false),
             (&[("a b", "x")], false),
@@ -447,14 +501,15 @@ mod tests {
     }
 
     #[test]
-    fn compressed_requests_are_refused() {
+    fn unknown_compression_is_refused() {
         let cases = [
             (None, None),
             (Some(""), None),
             (Some("identity"), None),
+            (Some("gzip"), None),
             (
-                Some("gzip"),
-                Some("grpc: Decompressor is not installed for grpc-encoding \"gzip\""),
+                Some("snappy"),
+                Some("grpc: Decompressor is not installed for grpc-encoding \"snappy\""),
             ),
         ];
         for (encoding, expected) in cases {

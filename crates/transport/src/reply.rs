@@ -79,16 +79,21 @@ impl ReplySink {
     /// Ends when nobody waits for the answer any more: the caller cancelled, the deadline was answered, or the
     /// connection is gone. For work that waits and is not wanted then; asking costs a message to its task.
     pub fn closed(&self) -> impl Future<Output = ()> + Send + 'static {
-        let (kept, gone) = oneshot::channel();
+        let (kept, gone) = oneshot::channel::<()>();
+        self.observe(move |_| drop(kept));
+        // Nothing is ever sent.
+        async move { _ = gone.await }
+    }
+
+    /// Calls `observer` with the result that the caller gets, which may be an expired deadline. If the call is canceled or
+    /// already over, `observer` is dropped instead.
+    pub fn observe(&self, observer: impl FnOnce(&Result<Body, Status>) + Send + 'static) {
         if let Some(caller) = &self.destination {
-            // Dropped where the call is not known any more, or the connection is gone.
-            caller.completions.push(Completion::Closed {
+            caller.completions.push(Completion::Observe {
                 stream: caller.stream,
-                kept,
+                observer: Box::new(observer),
             });
         }
-        // Nothing is ever sent.
-        async move { drop(gone.await) }
     }
 
     /// When the caller gives up. `None`: never. The transport itself answers DeadlineExceeded then.

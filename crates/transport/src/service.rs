@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::{Credit, Metadata, Method, ReplySink, StreamSink, Turn};
+use super::{Code, Credit, Metadata, Method, ReplySink, StreamSink, Turn};
 
 /// Who calls.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,6 +62,9 @@ pub trait RequestStream: Send {
 
     /// The stream had no room and has some again.
     fn room(&mut self);
+
+    /// Reports the final status code, right before [`closed`](Self::closed).
+    fn ended_with(&mut self, _code: Code) {}
 
     /// The stream is over, for whatever reason, even one given by the service itself. Always the last call.
     fn closed(&mut self);

@@ -52,10 +52,16 @@ pub(super) fn judge(bytes: &[u8]) -> Option<Protocol> {
         .take_while(|byte| byte.is_ascii_uppercase())
         .count();
     match bytes.get(method) {
-        Some(b' ') if method > 0 => Some(Protocol::Http1),
+        Some(b' ') if method > 0 && !lacks_version(bytes) => Some(Protocol::Http1),
         None if method <= METHOD_BYTES_MAX => None,
         _ => Some(Protocol::Unknown),
     }
+}
+
+/// Whether the first line is complete and names no HTTP version.
+fn lacks_version(bytes: &[u8]) -> bool {
+    let end = bytes.iter().position(|byte| *byte == b'\n');
+    end.is_some_and(|end| !bytes[..end].windows(6).any(|part| part == b" HTTP/"))
 }
 
 /// Reads until the protocol shows. Returns it with the bytes read; `None` if the client leaves before.
@@ -99,6 +105,7 @@ mod tests {
             (b"GET ", Some(Http1)),
             (b"GET /health HTTP/1.1\r\n", Some(Http1)),
             (b"OPTIONS * HTTP/1.1\r\n", Some(Http1)),
+            (b"NOT A REQUEST\r\n", Some(Unknown)),
             (b" GET /", Some(Unknown)),
             (b"get /", Some(Unknown)),
             (b"\x16\x03\x01", Some(Tls)),

@@ -47,7 +47,7 @@ pub(super) struct StreamParts {
     pub(super) state: Arc<StreamState>,
     pub(super) handler: Box<dyn RequestStream>,
     pub(super) ended: bool,
-    pub(super) message_bytes_max: usize,
+    pub(super) decoder: MessageDecoder,
     pub(super) metrics: Arc<GrpcMetrics>,
 }
 
@@ -60,7 +60,7 @@ impl StreamCall {
             deadline: parts.deadline,
             state: parts.state,
             handler: parts.handler,
-            decoder: MessageDecoder::new(parts.message_bytes_max),
+            decoder: parts.decoder,
             held: 0,
             ended: parts.ended,
             messages: 0,
@@ -113,14 +113,20 @@ impl StreamCall {
         if !self.state.takes_requests() {
             return Ok(());
         }
-        if self.held > 0 {
-            http2.release(self.stream, std::mem::take(&mut self.held));
-        }
+        self.release(http2);
         // What follows the one request of a server stream is not read; its end is not waited for either.
         if self.ended || self.has_its_request() {
             return self.tell_finished(turn);
         }
         Ok(())
+    }
+
+    /// Returns the received bytes to the client's windows. A call that ends must do so too, or the connection's window
+    /// shrinks for good.
+    pub(super) fn release<C>(&mut self, http2: &mut Http2<C>) {
+        if self.held > 0 {
+            http2.release(self.stream, std::mem::take(&mut self.held));
+        }
     }
 
     /// Hands whole requests to the service, as long as it takes them.
@@ -134,7 +140,7 @@ impl StreamCall {
             self.handler.message(turn, message, self.state.credit());
         }
         if self.has_its_request() {
-            self.decoder = MessageDecoder::new(0);
+            self.decoder = MessageDecoder::new(0, false);
         }
         Ok(())
     }
@@ -169,8 +175,7 @@ impl StreamCall {
                         return Some(self.end(http2, Err(status)));
                     }
                     self.metrics.sent(self.index, body.written_bytes());
-                    http2.begin_answer(self.stream);
-                    http2.push(self.stream, body);
+                    http2.reply(self.stream, body);
                 }
                 Next::Finish(result) => return Some(self.end(http2, result)),
                 Next::Nothing => break,
@@ -188,6 +193,7 @@ impl StreamCall {
     fn end<C>(&mut self, http2: &mut Http2<C>, result: Result<(), Status>) -> Code {
         let code = result.as_ref().err().map_or(Code::Ok, Status::code);
         drop(http2.finish(self.stream, result));
+        self.release(http2);
         code
     }
 }
@@ -195,11 +201,9 @@ impl StreamCall {
 impl Drop for StreamCall {
     fn drop(&mut self) {
         self.state.close();
+        let code = self.handled.unwrap_or(Code::Canceled);
+        self.handler.ended_with(code);
         self.handler.closed();
-        self.metrics.handled(
-            self.index,
-            self.handled.unwrap_or(Code::Canceled),
-            self.started,
-        );
+        self.metrics.handled(self.index, code, self.started);
     }
 }

@@ -16,7 +16,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UnixStream};
 
-use super::{Address, Body, Code, Metadata};
+use super::{Address, Body, Code, Metadata, gzip};
 use client::{
     HANG, collect, exchange, framed, next_message, run, start, start_at, trailers, wait_until,
 };
@@ -67,6 +67,26 @@ fn messages_of_every_size_pass_in_both_directions() {
             assert!(answer.message() == message, "{length} bytes");
             let answer = client.call("Large", length.to_string().as_bytes()).await;
             assert_eq!(answer.message().len(), length);
+        }
+    });
+}
+
+#[test]
+fn gzip_calls_get_compressed_replies_where_that_pays_off() {
+    run(async {
+        let server = start(|_| {});
+        let client = server.connect().await;
+        for (name, length, flag) in [("Echo", 10, 0), ("Echo", 500_000, 1), ("Bidi", 5_000, 1)] {
+            let message = vec![7; length];
+            let mut request = framed(&gzip::compress(&message)).to_vec();
+            request[0] = 1;
+            let answer = client.send(name, &[("grpc-encoding", "gzip")], request.into());
+            let answer = answer.await.unwrap();
+            assert_eq!(answer.data[0], flag, "{name} {length}");
+            match flag {
+                0 => assert_eq!(answer.message(), message),
+                _ => assert_eq!(gzip::decompress(answer.message(), length).unwrap(), message),
+            }
         }
     });
 }
@@ -143,11 +163,11 @@ fn failures_carry_code_and_text_and_leave_the_connection_usable() {
             ),
             (
                 "Echo",
-                &[("grpc-encoding", "gzip")],
+                &[("grpc-encoding", "snappy")],
                 &hello,
                 (
                     "12",
-                    "grpc: Decompressor is not installed for grpc-encoding \"gzip\"",
+                    "grpc: Decompressor is not installed for grpc-encoding \"snappy\"",
                 ),
             ),
             (

@@ -1,12 +1,11 @@
 //! The states of a unary call before its answer.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use tokio::sync::oneshot;
 
+use super::completion::Observer;
 use super::framing::MessageDecoder;
 use super::head::Head;
 use super::{Code, Status};
@@ -28,8 +27,7 @@ pub(super) struct Answering {
     pub(super) index: usize,
     pub(super) started: Started,
     pub(super) deadline: Option<Instant>,
-    /// Who wants to know when the call is over: however it ends, with an answer or with its connection, these go.
-    pub(super) kept: Vec<oneshot::Sender<Infallible>>,
+    pub(super) observers: Vec<Observer>,
 }
 
 impl Gathering {
@@ -60,9 +58,10 @@ impl Gathering {
         {
             return Some(Ok(message));
         }
+        let uses_gzip = self.head.uses_gzip();
         let decoder = self
             .decoder
-            .get_or_insert_with(|| Box::new(MessageDecoder::new(message_bytes_max)));
+            .get_or_insert_with(|| Box::new(MessageDecoder::new(message_bytes_max, uses_gzip)));
         decoder.push(data);
         match decoder.next() {
             Ok(Some(message)) => Some(Ok(message)),
@@ -86,7 +85,7 @@ impl Gathering {
             index: self.index,
             started: self.started,
             deadline: self.deadline,
-            kept: Vec::new(),
+            observers: Vec::new(),
         }
     }
 }

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use super::checks::{self, Group};
 use super::facts::HealthFacts;
-use super::health;
+use super::{health, profiles};
 use kvorum_metrics::{self as metrics, Metrics};
-use kvorum_transport::answers;
 use kvorum_transport::{HttpHandler, HttpReply, HttpRequest, HttpResponse};
+use kvorum_transport::{answers, gzip};
 
 /// Which paths a port offers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +33,8 @@ pub struct HttpOptions {
     pub server_version: &'static str,
     /// Kvorum's own version.
     pub kvorum_version: &'static str,
+    /// Whether client ports serve `/debug/pprof/`.
+    pub serves_profiles: bool,
 }
 
 /// Answers the HTTP/1 requests of one port.
@@ -129,10 +131,16 @@ impl Inner {
         let checks = Group::at(path);
         let client = self.paths == Paths::Client;
         let known = match path {
-            "/metrics" => return answers::ok(metrics::CONTENT_TYPE, self.metrics.render()),
+            "/metrics" => {
+                let page = answers::ok(metrics::CONTENT_TYPE, self.metrics.render());
+                return gzip::if_accepted(request, page);
+            }
             "/health" => true,
             "/version" => self.paths != Paths::Metrics,
             "/debug/vars" => client,
+            _ if client && self.options.serves_profiles && path.starts_with("/debug/") => {
+                return profiles::answer(request).await;
+            }
             _ => checks.is_some(),
         };
         if !known {

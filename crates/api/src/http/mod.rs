@@ -4,6 +4,7 @@ mod checks;
 mod facts;
 mod handler;
 mod health;
+mod profiles;
 mod query;
 #[cfg(test)]
 mod tests;

@@ -87,6 +87,7 @@ fn send(member: Member, setup: &Setup, request: &str) -> HttpResponse {
         host_whitelist: texts(setup.whitelist),
         server_version: "3.7.1",
         kvorum_version: "0.1.0",
+        serves_profiles: false,
     };
     let port = HttpPort::new(
         setup.paths,

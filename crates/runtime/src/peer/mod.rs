@@ -27,6 +27,7 @@
 
 pub(crate) mod ask;
 mod contact;
+pub mod fuzzing;
 mod intake;
 mod link;
 mod outbox;

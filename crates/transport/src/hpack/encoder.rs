@@ -84,6 +84,12 @@ impl Encoder {
         self.repeated(0, block);
     }
 
+    /// The same for messages that may be compressed.
+    pub(crate) fn gzip_answer(&mut self, block: &mut Vec<u8>) {
+        self.answer(block);
+        write_field("grpc-encoding", "gzip", block);
+    }
+
     /// The trailers of a call that went well.
     pub(crate) fn ok(&mut self, block: &mut Vec<u8>) {
         self.begin(block);

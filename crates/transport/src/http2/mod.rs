@@ -133,6 +133,7 @@ struct KnownHead {
     changes: u64,
     block: Vec<u8>,
     head: Arc<Head>,
+    content_length: Option<u64>,
 }
 
 /// One connection; see the module.
@@ -148,6 +149,8 @@ pub(super) struct Http2<C> {
     streams: Streams<C>,
     /// The greatest stream that the client opened.
     last_stream: u32,
+    /// The `content-length` of the newest request.
+    content_length: Option<u64>,
     block: Option<Block>,
     heads: VecDeque<KnownHead>,
     receive: ReceiveWindow,
@@ -190,6 +193,7 @@ impl<C> Http2<C> {
             streams_max: max_concurrent_streams as usize,
             streams: Streams::default(),
             last_stream: 0,
+            content_length: None,
             block: None,
             heads: VecDeque::new(),
             receive: ReceiveWindow::new(CONNECTION_WINDOW),
@@ -209,13 +213,9 @@ impl<C> Http2<C> {
     /// Takes in a call that [`Event::Call`] told of.
     pub(super) fn open(&mut self, stream: u32, ended: bool, call: C) {
         let state = Stream {
-            call,
-            send_window: self.initial_window,
-            receive: ReceiveWindow::new(STREAM_WINDOW),
             remote_ended: ended,
-            answered: false,
-            is_page: false,
-            waiting: None,
+            content_length: self.content_length,
+            ..Stream::new(call, self.initial_window, ReceiveWindow::new(STREAM_WINDOW))
         };
         self.streams.open(stream, state);
     }
@@ -283,9 +283,8 @@ impl<C> Http2<C> {
             .write(|out| frames::write_goaway(out, last, code, debug));
     }
 
-    /// Panics with the rule that broke. For tests.
-    #[cfg(test)]
-    fn check_invariants(&self) {
+    /// Panics with the rule that broke. For tests and fuzzing.
+    pub(super) fn check_invariants(&self) {
         let waiting: usize = self
             .streams
             .iter()

@@ -28,6 +28,8 @@ pub(crate) struct Outbox {
     open_data: Option<(u32, usize)>,
     /// Headers or data were written since this was asked.
     answered: bool,
+    /// The highest stream that the server has reset.
+    highest_reset: u32,
 }
 
 impl Outbox {
@@ -138,7 +140,13 @@ impl Outbox {
         self.write(|out| frames::write(out, frames::WINDOW_UPDATE, 0, stream, &payload));
     }
 
+    /// Whether the server may have reset a stream, so that frames of the client may still be in flight on it.
+    pub(super) fn may_have_reset(&self, stream: u32) -> bool {
+        stream <= self.highest_reset
+    }
+
     pub(super) fn reset(&mut self, stream: u32, code: ErrorCode) {
+        self.highest_reset = self.highest_reset.max(stream);
         let payload = (code as u32).to_be_bytes();
         self.write(|out| frames::write(out, frames::RST_STREAM, 0, stream, &payload));
     }

@@ -27,6 +27,7 @@ const MAX_FRAME_SIZE_RANGE: std::ops::RangeInclusive<u32> = 16_384..=16_777_215;
 const PROTOCOL: Broken = Broken(ErrorCode::Protocol);
 const FRAME_SIZE: Broken = Broken(ErrorCode::FrameSize);
 const FLOW_CONTROL: Broken = Broken(ErrorCode::FlowControl);
+const COMPRESSION: Broken = Broken(ErrorCode::Compression);
 const CALM: Broken = Broken(ErrorCode::EnhanceYourCalm);
 
 impl<C> Http2<C> {
@@ -87,6 +88,7 @@ impl<C> Http2<C> {
             frames::PRIORITY_FRAME if payload.len() != PRIORITY_BYTES => Err(FRAME_SIZE),
             frames::GOAWAY if header.stream != 0 => Err(PROTOCOL),
             frames::PRIORITY_FRAME if header.stream == 0 => Err(PROTOCOL),
+            frames::PRIORITY_FRAME if depends_on_itself(header, payload) => Err(PROTOCOL),
             frames::PUSH_PROMISE => Err(PROTOCOL),
             // Frames of extensions.
             _ => Ok(None),
@@ -109,8 +111,10 @@ impl<C> Http2<C> {
         let ended = header.has(END_STREAM);
         self.count_empty(data.is_empty() && !ended)?;
         let Some(state) = self.streams.get_mut(stream) else {
-            // The call is over on this side, and the client may not know yet.
             self.release_connection(bytes);
+            if !self.outbox.may_have_reset(stream) {
+                self.outbox.reset(stream, ErrorCode::StreamClosed);
+            }
             return Ok(None);
         };
         if state.remote_ended {
@@ -120,6 +124,19 @@ impl<C> Http2<C> {
             return Err(FLOW_CONTROL);
         }
         state.remote_ended = ended;
+        state.received_bytes += data.len() as u64;
+        if state.has_wrong_length() {
+            self.release_connection(bytes);
+            return self.fail_stream(stream, ErrorCode::Protocol);
+        }
+        if state.local_ended {
+            if !state.may_finish_request() {
+                self.remove(stream);
+                self.stop_client(stream, ended);
+            }
+            self.release_connection(bytes);
+            return Ok(None);
+        }
         let padding = payload.len() - data.len();
         if padding > 0 {
             self.release(stream, padding);
@@ -151,6 +168,9 @@ impl<C> Http2<C> {
         }
         let mut fragment = frames::unpadded(header, payload).ok_or(PROTOCOL)?;
         if header.has(frames::PRIORITY) {
+            if depends_on_itself(header, fragment) {
+                return Err(PROTOCOL);
+            }
             fragment = fragment.get(PRIORITY_BYTES..).ok_or(FRAME_SIZE)?;
         }
         let (stream, ended) = (header.stream, header.has(END_STREAM));
@@ -195,24 +215,22 @@ impl<C> Http2<C> {
         block: &[u8],
         routes: &Routes,
     ) -> Result<Option<Event<'a, C>>, Broken> {
-        let head = self.read_head(block, routes)?;
         if stream <= self.last_stream {
-            return self.trailers(stream, ended);
+            return self.trailers(stream, ended, block);
         }
+        let head = self.read_head(block, routes)?;
         if self.going == Going::Closed {
             return Ok(None);
         }
         self.last_stream = stream;
         if self.streams.len() >= self.streams_max {
-            self.outbox.reset(stream, ErrorCode::RefusedStream);
-            return self.count_error_reset().map(|()| None);
+            return self.fail_stream(stream, ErrorCode::RefusedStream);
+        }
+        if ended && self.content_length.is_some_and(|length| length > 0) {
+            return self.fail_stream(stream, ErrorCode::Protocol);
         }
         match &*head {
-            Head::Malformed => {
-                self.outbox.reset(stream, ErrorCode::Protocol);
-                self.count_error_reset()?;
-                Ok(None)
-            }
+            Head::Malformed => self.fail_stream(stream, ErrorCode::Protocol),
             Head::TooLarge => {
                 self.refuse_too_large(stream, ended);
                 Ok(None)
@@ -221,7 +239,7 @@ impl<C> Http2<C> {
                 self.refuse(stream, ended, refusal);
                 Ok(None)
             }
-            Head::Call(_) | Head::Page(_) => Ok(Some(Event::Call {
+            Head::Call(_) | Head::Page(_) | Head::NotGrpc(_) => Ok(Some(Event::Call {
                 stream,
                 head,
                 ended,
@@ -234,10 +252,11 @@ impl<C> Http2<C> {
         let changes = self.decoder.changes();
         let is_known = |known: &&KnownHead| known.changes == changes && known.block == block;
         if let Some(known) = self.heads.iter().find(is_known) {
+            self.content_length = known.content_length;
             return Ok(Arc::clone(&known.head));
         }
-        let fields = self.decoder.decode(block);
-        let fields = fields.map_err(|_| Broken(ErrorCode::Compression))?;
+        let fields = self.decoder.decode(block).map_err(|_| COMPRESSION)?;
+        self.content_length = head::content_length(&fields);
         let head = Arc::new(head::read(fields, routes, self.has_pages));
         if self.decoder.changes() == changes && matches!(*head, Head::Call(_)) {
             self.heads.retain(|known| known.changes == changes);
@@ -246,16 +265,29 @@ impl<C> Http2<C> {
                 changes,
                 block: block.to_vec(),
                 head: Arc::clone(&head),
+                content_length: self.content_length,
             });
         }
         Ok(head)
     }
 
     /// Headers on a stream that there is already: they end it.
-    fn trailers<'a>(&mut self, stream: u32, ended: bool) -> Result<Option<Event<'a, C>>, Broken> {
+    fn trailers<'a>(
+        &mut self,
+        stream: u32,
+        ended: bool,
+        block: &[u8],
+    ) -> Result<Option<Event<'a, C>>, Broken> {
+        let fields = self.decoder.decode(block).map_err(|_| COMPRESSION)?;
         let Some(state) = self.streams.get_mut(stream) else {
-            // The call is over on this side, and the client may not know yet.
-            return Ok(None);
+            return if self.outbox.may_have_reset(stream) {
+                Ok(None)
+            } else if stream == self.last_stream {
+                Err(Broken(ErrorCode::StreamClosed))
+            } else {
+                // Stream numbers must increase.
+                Err(PROTOCOL)
+            };
         };
         if state.remote_ended {
             return Err(Broken(ErrorCode::StreamClosed));
@@ -264,6 +296,13 @@ impl<C> Http2<C> {
             return Err(PROTOCOL);
         }
         state.remote_ended = true;
+        if state.has_wrong_length() || !head::are_trailers(&fields) {
+            return self.fail_stream(stream, ErrorCode::Protocol);
+        }
+        if state.local_ended {
+            self.remove(stream);
+            return Ok(None);
+        }
         Ok(Some(Event::Data {
             stream,
             data: &[],
@@ -395,17 +434,21 @@ impl<C> Http2<C> {
                 return Ok(None);
             }
         };
-        self.outbox.reset(header.stream, error);
-        self.count_error_reset()?;
-        Ok(self.remove(header.stream).map(Event::Reset))
+        self.fail_stream(header.stream, error)
     }
 
-    fn count_error_reset(&mut self) -> Result<(), Broken> {
+    /// Resets a stream because of an error of the client.
+    fn fail_stream<'a>(
+        &mut self,
+        stream: u32,
+        code: ErrorCode,
+    ) -> Result<Option<Event<'a, C>>, Broken> {
+        self.outbox.reset(stream, code);
         self.error_resets += 1;
         if self.error_resets > ERROR_RESETS_MAX {
             return Err(CALM);
         }
-        Ok(())
+        Ok(self.remove(stream).map(Event::Reset))
     }
 
     /// Lets the client send so many bytes more on a stream, and on the connection.
@@ -426,4 +469,10 @@ impl<C> Http2<C> {
             self.outbox.window_update(0, told);
         }
     }
+}
+
+/// Whether a priority names its own stream as the parent. Source: RFC 7540, section 5.3.1.
+fn depends_on_itself(header: FrameHeader, priority: &[u8]) -> bool {
+    let parent = priority.first_chunk().copied().map(u32::from_be_bytes);
+    parent.is_some_and(|parent| parent & 0x7fff_ffff == header.stream)
 }

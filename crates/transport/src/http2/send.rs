@@ -12,11 +12,10 @@ const TOO_LARGE: u16 = 431;
 impl<C> Http2<C> {
     /// Answers a unary call. `None`: flow control holds back a part of it, and the stream stays until that is sent.
     pub(crate) fn answer(&mut self, stream: u32, body: Body) -> Option<C> {
-        let fits = self.fits(stream, body.written_bytes());
-        self.begin_answer(stream);
-        if fits {
+        let body = self.prepare(stream, body);
+        if self.fits(stream, body.written_bytes()) {
             self.send_whole(stream, body);
-            return self.end(stream, &Ok(()));
+            return self.close(stream, &Ok(()));
         }
         self.push(stream, body);
         self.finish(stream, Ok(()))
@@ -60,12 +59,41 @@ impl<C> Http2<C> {
         self.stop_client(stream, ended);
     }
 
-    /// Writes the headers of an answer, once.
-    pub(crate) fn begin_answer(&mut self, stream: u32) {
-        let state = self.streams.get_mut(stream);
-        if state.is_some_and(|state| !std::mem::replace(&mut state.answered, true)) {
-            self.headers_with(stream, false, Encoder::answer);
+    /// Compresses the replies of a stream from now on. Call it before the first one.
+    pub(crate) fn use_gzip(&mut self, stream: u32) {
+        if let Some(state) = self.streams.get_mut(stream) {
+            state.uses_gzip = true;
         }
+    }
+
+    /// Sends a reply of a streaming call.
+    pub(crate) fn reply(&mut self, stream: u32, body: Body) {
+        let body = self.prepare(stream, body);
+        self.push(stream, body);
+    }
+
+    /// Writes the headers before the first reply, and returns the reply in the stream's encoding.
+    #[inline]
+    fn prepare(&mut self, stream: u32, body: Body) -> Body {
+        if self.begin_answer(stream) {
+            body.gzipped()
+        } else {
+            body
+        }
+    }
+
+    /// Writes the headers of an answer, once. Returns whether they announce gzip.
+    pub(super) fn begin_answer(&mut self, stream: u32) -> bool {
+        let Some(state) = self.streams.get_mut(stream) else {
+            return false;
+        };
+        let uses_gzip = state.uses_gzip;
+        match (std::mem::replace(&mut state.answered, true), uses_gzip) {
+            (false, false) => self.headers_with(stream, false, Encoder::answer),
+            (false, true) => self.headers_with(stream, false, Encoder::gzip_answer),
+            (true, _) => {}
+        }
+        uses_gzip
     }
 
     /// Sends a message of a stream whose answer has begun, as flow control lets it.
@@ -180,8 +208,19 @@ impl<C> Http2<C> {
         }
     }
 
-    /// Writes the end of a stream and forgets it.
+    /// Ends the response. `None`: the stream stays until the client has finished its request.
     fn end(&mut self, stream: u32, result: &Result<(), Status>) -> Option<C> {
+        let state = self.streams.get_mut(stream)?;
+        if !state.may_finish_request() {
+            return self.close(stream, result);
+        }
+        state.local_ended = true;
+        self.outbox.end_data(stream);
+        None
+    }
+
+    /// Writes the end of a stream and forgets it.
+    fn close(&mut self, stream: u32, result: &Result<(), Status>) -> Option<C> {
         let state = self.streams.remove(stream)?;
         if state.is_page {
             self.outbox.end_data(stream);
@@ -222,7 +261,7 @@ impl<C> Http2<C> {
     }
 
     /// Tells a client that has not sent everything on a stream that nobody reads it any more.
-    fn stop_client(&mut self, stream: u32, remote_ended: bool) {
+    pub(super) fn stop_client(&mut self, stream: u32, remote_ended: bool) {
         if !remote_ended {
             self.outbox.reset(stream, ErrorCode::None);
         }

@@ -8,6 +8,9 @@ use super::window::ReceiveWindow;
 use crate::Status;
 use crate::body::Rest;
 
+/// Largest request body that is read to its end although its page is already answered.
+const DISCARDED_BYTES_MAX: u64 = 64 * 1024;
+
 /// An open stream. `C` is what the user of the connection keeps with it.
 #[derive(Debug)]
 pub(super) struct Stream<C> {
@@ -17,6 +20,13 @@ pub(super) struct Stream<C> {
     pub(super) receive: ReceiveWindow,
     /// The client has sent everything.
     pub(super) remote_ended: bool,
+    /// The response is complete; the rest of the request is checked and discarded.
+    pub(super) local_ended: bool,
+    /// The `content-length` of the request.
+    pub(super) content_length: Option<u64>,
+    pub(super) received_bytes: u64,
+    /// Reply messages may be compressed.
+    pub(super) uses_gzip: bool,
     /// The headers of the answer are written.
     pub(super) answered: bool,
     /// The response is a page, which ends without gRPC trailers.
@@ -68,6 +78,35 @@ impl Waiting {
 }
 
 impl<C> Stream<C> {
+    pub(super) fn new(call: C, send_window: i64, receive: ReceiveWindow) -> Self {
+        Self {
+            call,
+            send_window,
+            receive,
+            remote_ended: false,
+            local_ended: false,
+            content_length: None,
+            received_bytes: 0,
+            uses_gzip: false,
+            answered: false,
+            is_page: false,
+            waiting: None,
+        }
+    }
+
+    /// Whether the data received so far contradicts the `content-length`. Source: RFC 9113, section 8.1.1.
+    pub(super) fn has_wrong_length(&self) -> bool {
+        self.content_length.is_some_and(|length| {
+            self.received_bytes > length || (self.remote_ended && self.received_bytes < length)
+        })
+    }
+
+    /// Whether the client may finish its request after the response, instead of being reset. Some HTTP clients discard
+    /// a complete response when a reset interrupts their upload.
+    pub(super) fn may_finish_request(&self) -> bool {
+        self.is_page && !self.remote_ended && self.received_bytes <= DISCARDED_BYTES_MAX
+    }
+
     /// Bytes that wait to be sent.
     pub(super) fn waiting_bytes(&self) -> usize {
         self.waiting.as_ref().map_or(0, |waiting| waiting.bytes)

@@ -127,15 +127,7 @@ mod tests {
     use super::*;
 
     fn stream(call: u32) -> Stream<u32> {
-        Stream {
-            call,
-            send_window: 0,
-            receive: ReceiveWindow::new(0),
-            remote_ended: false,
-            answered: false,
-            is_page: false,
-            waiting: None,
-        }
+        Stream::new(call, 0, ReceiveWindow::new(0))
     }
 
     fn check_invariants(streams: &Streams<u32>) {

@@ -183,6 +183,16 @@ fn frames_that_break_the_rules_end_the_connection() {
             vec![request(2, 0)],
             ErrorCode::Protocol,
         ),
+        (
+            "5.1.1 decreasing number",
+            vec![request(5, 0), request(3, 0)],
+            ErrorCode::Protocol,
+        ),
+        (
+            "5.1 headers after a reset",
+            vec![open.clone(), reset(1, ErrorCode::None), ended.clone()],
+            ErrorCode::StreamClosed,
+        ),
         ("5.1.1 number 0", vec![request(0, 0)], ErrorCode::Protocol),
         (
             "6.1 data without a stream",
@@ -439,9 +449,9 @@ fn malformed_calls_are_reset_and_foreign_ones_refused() {
     let mut world = World::new();
     assert_eq!(world.send(&frame(HEADERS, 5, 1, b"\x83\x86")), Ok(vec![]));
     assert_eq!(world.take(), reset(1, ErrorCode::Protocol));
-    // A GET is no call, whatever else it says; its body is not wanted.
+    // HTML is no call, whatever else it says; its body is not wanted.
     assert_eq!(
-        world.send(&frame(HEADERS, 4, 3, b"\x82\x86\x84")),
+        world.send(&frame(HEADERS, 4, 3, b"\x82\x86\x84\x0f\x10\x09text/html")),
         Ok(vec![])
     );
     let kinds: Vec<_> = world
@@ -457,6 +467,40 @@ fn malformed_calls_are_reset_and_foreign_ones_refused() {
     assert_eq!(world.send(&request(1, 0)).unwrap(), ["call 1 false"]);
     assert_eq!(world.send(&request(3, 0)), Ok(vec![]));
     assert_eq!(world.take(), reset(3, ErrorCode::RefusedStream));
+}
+
+#[test]
+fn frames_in_flight_after_a_reset_by_the_server_are_ignored() {
+    let mut world = World::new();
+    world
+        .send(&[request(1, 0), request(3, END_STREAM)].concat())
+        .unwrap();
+    world.http2.answer(1, body(0));
+    world.http2.answer(3, body(0));
+    world.take();
+    let late = [frame(DATA, 0, 1, b"x"), frame(HEADERS, 5, 1, b"")];
+    assert_eq!(world.send(&late.concat()), Ok(vec![]));
+    assert!(world.take().is_empty());
+    // The client itself has ended the other stream.
+    world.send(&frame(DATA, 0, 3, b"x").repeat(2)).unwrap();
+    assert_eq!(world.take(), reset(3, ErrorCode::StreamClosed));
+}
+
+#[test]
+fn data_must_match_the_content_length() {
+    let mut world = World::new();
+    let block = [REQUEST, b"\x0f\x0d\x012"].concat();
+    for (stream, data, event) in [
+        (1, "ab", "data 1 2 true"),
+        (3, "a", "reset"),
+        (5, "abc", "reset"),
+    ] {
+        world
+            .send(&frame(HEADERS, END_HEADERS, stream, &block))
+            .unwrap();
+        let events = world.send(&frame(DATA, END_STREAM, stream, data.as_bytes()));
+        assert_eq!(events.unwrap(), [event]);
+    }
 }
 
 #[test]
@@ -815,9 +859,13 @@ fn pages_are_sent_within_the_clients_windows() {
     world.send(&windows).unwrap();
     assert_eq!(world.take_data(), 100_000 - 65_535);
     assert!(!world.http2.has_streams());
-    // The rest of a request is refused. A canceled request gets no answer.
+    // The rest of a request is discarded, up to a limit. A canceled request gets no answer.
     world.send(&ask(5, 0)).unwrap();
-    assert!(world.http2.answer_page(5, page(1)).is_some());
+    assert!(world.http2.answer_page(5, page(1)).is_none());
+    let full = frame(DATA, 0, 5, &[0; 16_384]);
+    assert_eq!(world.send(&full.repeat(4)), Ok(vec![]));
+    assert_eq!(kinds(world.take_frames()).pop(), Some((DATA, true)));
+    world.send(&full).unwrap();
     let last = kinds(world.take_frames()).pop();
     assert_eq!(last, Some((RST_STREAM, false)));
     world.send(&ask(7, END_STREAM)).unwrap();

@@ -104,6 +104,7 @@ impl TestServer {
 
     pub(super) async fn connect_with(&self, builder: &mut h2::client::Builder) -> Client {
         let socket = TcpStream::connect(&self.address).await.unwrap();
+        socket.set_nodelay(true).unwrap();
         let (sender, connection) = builder.handshake(socket).await.unwrap();
         let ended = tokio::spawn(async move { connection.await.err() });
         Client { sender, ended }

@@ -149,6 +149,20 @@ fn requests_beyond_the_credit_wait_in_the_connection() {
     });
 }
 
+/// Bytes that a failed stream had not consumed were never returned to the connection's window, which stalled at last.
+#[test]
+fn failed_streams_return_their_bytes_to_the_connection_window() {
+    run(async {
+        let server = start(|_| {});
+        let client = server.connect().await;
+        let invalid = Bytes::from(vec![0xff; 16_000]);
+        for _ in 0..300 {
+            let answer = client.send("Bidi", &[], invalid.clone()).await.unwrap();
+            assert_eq!(answer.code, "8");
+        }
+    });
+}
+
 #[test]
 fn room_counts_down_and_is_none_when_either_limit_is_reached() {
     let full = Room {

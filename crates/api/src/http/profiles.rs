@@ -1,0 +1,100 @@
+//! The pages of `--enable-pprof`: a CPU profile for `go tool pprof`, and explanations for the pages about Go's runtime.
+//!
+//! While a profile runs, a timer signal samples the stacks of running threads. Before the first one, nothing is set up.
+//!
+//! Source of paths, headers and status codes: Go `net/http/pprof`.
+
+mod format;
+
+use std::os::unix::ffi::OsStringExt;
+use std::sync::mpsc;
+use std::time::Duration;
+
+use kvorum_transport::{HttpRequest, HttpResponse, answers, gzip};
+
+use super::query;
+
+const PROFILE_SECONDS_DEFAULT: u64 = 30;
+
+/// Longest CPU profile. Its samples spill to a temporary file.
+const PROFILE_SECONDS_MAX: u64 = 600;
+
+/// Samples per second of CPU time.
+const SAMPLES_PER_SECOND: i32 = 100;
+
+/// Samples that interrupt these libraries are skipped, because the unwinder uses them or cannot walk their frames.
+const UNSAMPLED_LIBRARIES: [&str; 4] = ["libgcc", "libunwind", "ld-linux", "vdso"];
+
+const INDEX: &str = "/debug/pprof/profile?seconds=30  CPU profile, for `go tool pprof`\n\
+                     /debug/pprof/cmdline             command line of the process\n\n\
+                     This server is not a Go program, so the pages about Go's runtime do not exist here.\n";
+
+/// Answers a request below `/debug/`.
+pub(super) async fn answer(request: &HttpRequest) -> HttpResponse {
+    match request.path.trim_start_matches("/debug/") {
+        "pprof" | "pprof/" => answers::text(INDEX),
+        "pprof/profile" => cpu_profile(&request.query).await,
+        "pprof/cmdline" => {
+            let arguments: Vec<_> = std::env::args_os().map(OsStringExt::into_vec).collect();
+            answers::text(arguments.join(&0))
+        }
+        // Profiles carry their symbols, so there are none to look up.
+        "pprof/symbol" => answers::text("num_symbols: 0\n"),
+        "pprof/heap" | "pprof/allocs" => error(
+            404,
+            "heap profiles come from Go's runtime and do not exist here; see process_resident_memory_bytes in /metrics",
+        ),
+        "pprof/goroutine" | "pprof/threadcreate" | "pprof/block" | "pprof/mutex"
+        | "pprof/trace" | "requests" | "events" => error(
+            404,
+            "this page describes Go's runtime and does not exist here; see /debug/pprof/",
+        ),
+        _ => answers::not_found(),
+    }
+}
+
+async fn cpu_profile(query: &str) -> HttpResponse {
+    let seconds = match query::values(query, "seconds")
+        .first()
+        .map(|text| text.parse())
+    {
+        None | Some(Ok(0)) => PROFILE_SECONDS_DEFAULT,
+        Some(Ok(seconds @ ..=PROFILE_SECONDS_MAX)) => seconds,
+        Some(_) => {
+            let text = format!("seconds must be a whole number from 1 to {PROFILE_SECONDS_MAX}");
+            return error(400, &text);
+        }
+    };
+    // Dropped with this future, which stops the profiler early.
+    let (_waiting, canceled) = mpsc::channel::<()>();
+    let recording = tokio::task::spawn_blocking(move || {
+        let profiler = pprof::ProfilerGuardBuilder::default()
+            .frequency(SAMPLES_PER_SECOND)
+            .blocklist(&UNSAMPLED_LIBRARIES)
+            .build()?;
+        let _ = canceled.recv_timeout(Duration::from_secs(seconds));
+        Ok(gzip::compress(&format::encode(&profiler.report().build()?)))
+    });
+    let reason = match recording.await {
+        Ok(Ok(profile)) => {
+            let mut response = answers::ok("application/octet-stream", profile);
+            let attachment = "attachment; filename=\"profile\"".to_owned();
+            response.headers.push(("Content-Disposition", attachment));
+            return response;
+        }
+        Ok(Err(pprof::Error::Running)) => "cpu profiling already in use".to_owned(),
+        Ok(Err(pprof::Error::CreatingError)) => {
+            "cannot create a temporary file; restart with a writable TMPDIR".to_owned()
+        }
+        Ok(Err(error)) => error.to_string(),
+        Err(error) => error.to_string(),
+    };
+    error(500, &format!("Could not enable CPU profiling: {reason}"))
+}
+
+/// An error whose text `go tool pprof` prints.
+fn error(status: u16, text: &str) -> HttpResponse {
+    let mut response = answers::error(status, text);
+    response.headers.push(("X-Go-Pprof", "1".to_owned()));
+    response
+}

@@ -1,0 +1,51 @@
+//! Compressed calls and metrics.
+
+use flate2::read::GzDecoder;
+use kvorum_e2e::http::{exchange, samples};
+use kvorum_e2e::on_each_server;
+use kvorum_e2e::peers::Subject;
+use kvorum_e2e::server::Server;
+
+use crate::{output, tool};
+
+on_each_server!(
+    gzip_calls_work_up_to_the_message_limit,
+    gzip_metrics_count_network_bytes
+);
+
+fn gzip_calls_work_up_to_the_message_limit(subject: Subject) {
+    let (Some(mut client), Some(server)) = (tool("gzip"), Server::start(subject, &[])) else {
+        return;
+    };
+    assert_eq!(
+        output(client.arg(format!("127.0.0.1:{}", server.port()))),
+        "put: <nil>\n\
+         oversized: rpc error: code = ResourceExhausted desc = grpc: received message after decompression larger than max 2097152\n\
+         range: true <nil>\n"
+    );
+}
+
+fn gzip_metrics_count_network_bytes(subject: Subject) {
+    let Some(server) = Server::start(subject, &[]) else {
+        return;
+    };
+    let scrape = || {
+        let request = b"GET /metrics HTTP/1.0\r\nAccept-Encoding: gzip\r\n\r\n";
+        let answer = exchange(server.port(), request).expect("an answer");
+        let end = answer.windows(4).position(|part| part == b"\r\n\r\n");
+        let (head, body) = answer.split_at(end.expect("a header") + 4);
+        let head = String::from_utf8_lossy(head).to_lowercase();
+        assert!(head.contains("content-encoding: gzip\r\n"), "{head}");
+        samples(&std::io::read_to_string(GzDecoder::new(body)).expect("valid gzip"))
+    };
+    let (before, after) = (scrape(), scrape());
+    assert_eq!(after["etcd_server_has_leader"], 1.0);
+    // Sandboxed kernels may lack these counters.
+    let counters = std::fs::read_to_string("/proc/self/net/netstat").unwrap_or_default();
+    if counters.contains("InOctets") {
+        for direction in ["receive", "transmit"] {
+            let name = format!("process_network_{direction}_bytes_total");
+            assert!(after[&name] > before[&name], "{name}");
+        }
+    }
+}

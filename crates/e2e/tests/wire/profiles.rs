@@ -1,0 +1,61 @@
+//! The pages of `--enable-pprof`.
+
+use std::thread;
+
+use kvorum_e2e::grpc::{Connection, block_on};
+use kvorum_e2e::http::get;
+
+use crate::{ours, output, tool};
+
+#[test]
+fn go_tool_pprof_reads_the_cpu_profile() {
+    let server = ours(&["--enable-pprof"]);
+    // A busy machine may give the server no CPU time during one profile.
+    server.wait("profile with our functions", || {
+        let Some(mut pprof) = tool("pprof") else {
+            return Some(());
+        };
+        pprof.env(
+            "PPROF_TMPDIR",
+            server.data_directory().with_file_name("profiles"),
+        );
+        pprof.args(["-top", "-nodefraction=0", "-timeout=200"]);
+        pprof.arg(format!(
+            "{}/debug/pprof/profile?seconds=1",
+            server.endpoint()
+        ));
+        let profiling = thread::spawn(move || output(&mut pprof));
+        block_on(async {
+            let connection = Connection::open(server.port()).await.unwrap();
+            while !profiling.is_finished() {
+                connection.put_bytes("key", 100).await.unwrap();
+            }
+        });
+        let top = profiling.join().unwrap();
+        assert!(
+            top.contains("Type: cpu") && !top.contains("perf_signal_handler"),
+            "{top}"
+        );
+        top.contains("kvorum_transport::").then_some(())
+    });
+}
+
+#[test]
+fn pages_about_the_go_runtime_say_that_they_do_not_exist() {
+    let server = ours(&["--log-level=debug"]);
+    for (path, status, text) in [
+        ("pprof/", 200, "/debug/pprof/profile"),
+        ("pprof/cmdline", 200, "\0--log-level=debug"),
+        ("pprof/heap", 404, "Go's runtime"),
+        ("pprof/goroutine?debug=2", 404, "Go's runtime"),
+        ("requests", 404, "Go's runtime"),
+        ("pprof/profile?seconds=601", 400, "from 1 to 600"),
+        ("pprof/profile?seconds=5s", 400, "whole number"),
+    ] {
+        let page = get(server.port(), &format!("/debug/{path}")).unwrap();
+        assert!(
+            page.status == status && page.body.contains(text),
+            "{path}: {page:?}"
+        );
+    }
+}

@@ -1,0 +1,142 @@
+//! Valid network input for the fuzzer to damage, and the target for gRPC requests.
+
+use kvorum_member::check;
+use kvorum_proto::etcdserverpb::request_op::Request;
+use kvorum_proto::etcdserverpb::{
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
+use kvorum_proto::raftpb::{Entry, Message, MessageType};
+use kvorum_transport::{fuzzing, gzip};
+use prost::Message as _;
+
+/// Header blocks. The first adds its content type to the table, and the second refers to it.
+const UNARY: &[u8] = b"\x83\x86\x04\x08/f/Unary\x5f\x10application/grpc\x00\x0cgrpc-timeout\x029H";
+const BIDI: &[u8] = b"\x83\x86\x04\x07/f/Bidi\xbe\x00\x0dgrpc-encoding\x04gzip\x10\x05a-bin\x03AAE";
+/// A table size, then a POST with a `content-length` of 2 and a Huffman-coded authority.
+const PAGE: &[u8] = b"\x3f\x45\x83\x87\x84\x41\x82\x18\xc7\x0f\x0d\x012";
+
+/// Splits the data of a call into messages and checks each as a transaction, which can hold every key-value request.
+pub(crate) fn grpc(bytes: &[u8]) -> bool {
+    let messages = fuzzing::messages(bytes).into_iter();
+    let requests = messages.filter_map(|message| TxnRequest::decode(message).ok());
+    let mut is_accepted = false;
+    for request in requests.filter(|request| check::txn(request, 128).is_ok()) {
+        let again = TxnRequest::decode(&request.encode_to_vec()[..]);
+        assert_eq!(again, Ok(request), "an accepted request decodes again");
+        is_accepted = true;
+    }
+    is_accepted
+}
+
+pub(crate) fn http1_requests() -> Vec<Vec<u8>> {
+    let requests = [
+        "GET /health?serializable=true HTTP/1.1\r\nHost: [::1]:2379\r\n\r\nHEAD /metrics HTTP/1.0\r\n\r\n",
+        "POST /raft HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 5\r\n\r\nhello",
+        "PUT http://a/b HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n2;x=y\r\nab\r\n0\r\nA: b\r\n\r\n",
+    ];
+    requests.map(Vec::from).into()
+}
+
+pub(crate) fn http2_connections() -> Vec<Vec<u8>> {
+    let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
+        let length = (payload.len() as u32).to_be_bytes();
+        [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+    };
+    let data = |flags, stream, payload: &[u8]| frame(0, flags, stream, payload);
+    let headers = |flags, stream, block: &[u8]| frame(1, flags, stream, block);
+    let priority = |stream| frame(2, 0, stream, &[0; 5]);
+    let reset = |stream| frame(3, 0, stream, &[0, 0, 0, 8]);
+    let initial_window = |bytes| frame(4, 0, 0, &[0, 4, 0, 0, 0, bytes]);
+    let ping = frame(6, 0, 0, &[0; 8]);
+    let window_update = |stream| frame(8, 0, stream, &[0, 0, 0, 9]);
+    let continuation = |stream, block: &[u8]| frame(9, 4, stream, block);
+    let (end_stream, end_headers, padded) = (1, 4, 8);
+    let calls = [
+        initial_window(7),
+        headers(end_headers, 1, UNARY),
+        data(end_stream, 1, &message(0, b"hello")),
+        headers(0, 3, &BIDI[..9]),
+        continuation(3, &BIDI[9..]),
+        data(0, 3, &message(1, &gzip::compress(&[7; 1100]))),
+        window_update(1),
+        initial_window(0),
+        ping,
+        window_update(3),
+        reset(3),
+    ];
+    let pages = [
+        initial_window(200),
+        headers(end_headers, 1, PAGE),
+        priority(3),
+        headers(end_headers, 3, PAGE),
+        data(padded | end_stream, 1, b"\x01ab\0"),
+        data(0, 3, b"ab"),
+        headers(end_headers | end_stream, 3, b"\x00\x01a\x01b"),
+        window_update(0),
+    ];
+    vec![calls.concat(), pages.concat()]
+}
+
+pub(crate) fn header_blocks() -> Vec<Vec<u8>> {
+    let oversized = [UNARY, &[0xbe; 80]].concat();
+    vec![[UNARY, BIDI].concat(), [PAGE, UNARY].concat(), oversized]
+}
+
+pub(crate) fn grpc_calls() -> Vec<Vec<u8>> {
+    let txn = |requests: Vec<Request>| TxnRequest {
+        compare: vec![Compare {
+            key: "a".into(),
+            ..Compare::default()
+        }],
+        success: requests
+            .into_iter()
+            .map(|request| RequestOp {
+                request: Some(request),
+            })
+            .collect(),
+        failure: Vec::new(),
+    };
+    let put = Request::RequestPut(PutRequest {
+        key: "a".into(),
+        value: "1".into(),
+        ..PutRequest::default()
+    });
+    let range = Request::RequestRange(RangeRequest {
+        key: "a".into(),
+        limit: 5,
+        ..RangeRequest::default()
+    });
+    let delete = Request::RequestDeleteRange(DeleteRangeRequest {
+        key: "b".into(),
+        range_end: "d".into(),
+        prev_kv: true,
+    });
+    let request = txn(vec![put, Request::RequestTxn(txn(vec![range, delete]))]).encode_to_vec();
+    let plain = message(0, &request);
+    let compressed = message(1, &gzip::compress(&request));
+    let oversized = message(1, &gzip::compress(&[0; 10_000]));
+    vec![plain.clone(), [compressed, plain, oversized].concat()]
+}
+
+fn message(flag: u8, bytes: &[u8]) -> Vec<u8> {
+    [&[flag][..], &(bytes.len() as u32).to_be_bytes(), bytes].concat()
+}
+
+pub(crate) fn peer_streams() -> Vec<Vec<u8>> {
+    let append = |index| Message {
+        r#type: Some(MessageType::MsgApp as i32),
+        from: Some(1),
+        to: Some(2),
+        term: Some(3),
+        log_term: Some(3),
+        index: Some(index),
+        entries: vec![Entry {
+            term: Some(3),
+            index: Some(index + 1),
+            data: Some("entry".into()),
+            ..Entry::default()
+        }],
+        ..Message::default()
+    };
+    kvorum_runtime::peer::fuzzing::valid_streams(&[append(4), append(5), append(6)])
+}

@@ -1,0 +1,100 @@
+//! Rotates the log file by size.
+//!
+//! The thread that writes the file renames it between two lines. A second thread compresses and removes backups, so
+//! that logging does not wait for it. If the file cannot be rotated, it keeps growing and no line is lost.
+//!
+//! Source of the settings and file names: natefinch/lumberjack v2, which etcd uses.
+
+mod backups;
+mod policy;
+#[cfg(test)]
+mod tests;
+
+use std::fs::{self, File, Metadata, OpenOptions};
+use std::io;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::path::Path;
+use std::sync::mpsc::{self, SyncSender};
+
+use backups::Backups;
+pub(super) use policy::Policy;
+
+/// The rotation of one log file.
+#[derive(Debug)]
+pub(super) struct Rotation {
+    backups: Backups,
+    /// Wakes the cleanup thread with the result of a rotation. It also logs errors, which the writer itself cannot.
+    cleanup: SyncSender<io::Result<()>>,
+    /// The last rotation failed, and that was reported.
+    is_failing: bool,
+}
+
+impl Rotation {
+    /// Opens the log file, creating it and its directory if necessary.
+    pub(super) fn open(path: &Path, policy: Policy) -> io::Result<(File, Self)> {
+        if let Some(directory) = path.parent() {
+            fs::create_dir_all(directory)?;
+        }
+        let file = append_to(path)?;
+        // A symbolic link stays, and its target is rotated.
+        let backups = Backups {
+            log: path.canonicalize()?,
+            policy,
+        };
+        let (cleanup, rotations) = mpsc::sync_channel(1);
+        let old = backups.clone();
+        std::thread::Builder::new().name("log-backups".to_owned()).spawn(move || {
+            // The first pass handles the backups of earlier runs.
+            for rotated in std::iter::once(Ok(())).chain(rotations) {
+                if let Err(error) = rotated.and(old.clean_up(old.now())) {
+                    tracing::warn!(path = %old.log.display(), %error, "failed to rotate the log file");
+                }
+            }
+        })?;
+        Ok((
+            file,
+            Self {
+                backups,
+                cleanup,
+                is_failing: false,
+            },
+        ))
+    }
+
+    /// Replaces `file` with a new one if `bytes` more would exceed the size limit.
+    pub(super) fn before_write(&mut self, file: &mut File, bytes: usize) {
+        let Ok(old) = file.metadata() else { return };
+        if old.len() == 0 || old.len() + bytes as u64 <= self.backups.policy.file_bytes_max {
+            return;
+        }
+        let rotated = self.rotate(&old).map(|new| *file = new);
+        let has_failed = rotated.is_err();
+        if !(has_failed && self.is_failing) {
+            // If the channel is full, a cleanup is pending anyway.
+            self.is_failing = self.cleanup.try_send(rotated).is_ok() && has_failed;
+        }
+    }
+
+    fn rotate(&self, old: &Metadata) -> io::Result<File> {
+        match fs::rename(&self.backups.log, self.backups.next_path()?) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => create_like(&self.backups.log, old),
+        }
+    }
+}
+
+fn append_to(path: &Path) -> io::Result<File> {
+    OpenOptions::new()
+        .append(true)
+        .create(true)
+        .mode(0o600)
+        .open(path)
+}
+
+/// Creates a file with the mode and owner of `model`, as far as the process and the file system allow.
+fn create_like(path: &Path, model: &Metadata) -> io::Result<File> {
+    let file = append_to(path)?;
+    let _ = file.set_permissions(model.permissions());
+    let _ = fchown(&file, Some(model.uid()), Some(model.gid()));
+    Ok(file)
+}

@@ -1,0 +1,90 @@
+//! Rotation and cleanup in temporary directories.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use flate2::read::GzDecoder;
+use tempfile::TempDir;
+
+use super::{Backups, Policy, Rotation};
+
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).unwrap();
+    let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
+    paths.sort();
+    paths
+}
+
+#[test]
+fn rotation_keeps_every_line_in_order_and_the_file_mode() {
+    let scratch = TempDir::new().unwrap();
+    let directory = scratch.path().join("new");
+    let policy = Policy {
+        file_bytes_max: 4,
+        ..Policy::default()
+    };
+    let (mut file, mut rotation) = Rotation::open(&directory.join("etcd.log"), policy).unwrap();
+    file.set_permissions(Permissions::from_mode(0o640)).unwrap();
+    for line in ["oversized\n", "a\n", "b\n", "c\n", "de\n"] {
+        rotation.before_write(&mut file, line.len());
+        file.write_all(line.as_bytes()).unwrap();
+    }
+    let texts: Vec<_> = files(&directory)
+        .iter()
+        .map(|path| fs::read_to_string(path).unwrap())
+        .collect();
+    assert_eq!(texts, ["oversized\n", "a\nb\n", "c\n", "de\n"]);
+    assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o640);
+}
+
+#[test]
+fn cleanup_removes_only_surplus_and_expired_backups() {
+    let names = [
+        "a-2020-01-01T00-00-00.000.log.gz",
+        "a-2020-01-05T00-00-00.000.log",
+        "a-2020-01-09T00-00-00.000.log",
+        "a-2020-01-09T00-00-00.000.log.gz",
+        "a-2020-01-09T01-00-00.000.txt",
+        "a.log",
+        "b-2020-01-01T00-00-00.000.log",
+    ];
+    for (json, removed) in [
+        ("{}", 0),
+        (r#"{"MaxBackups": 2}"#, 1),
+        (r#"{"maxage": 3}"#, 2),
+        (r#"{"maxbackups": 1, "compress": true}"#, 3),
+    ] {
+        let scratch = TempDir::new().unwrap();
+        let paths = names.map(|name| scratch.path().join(name));
+        for path in &paths {
+            fs::write(path, "text").unwrap();
+        }
+        let backups = Backups {
+            log: scratch.path().join("a.log"),
+            policy: Policy::parse(json).unwrap(),
+        };
+        backups
+            .clean_up("2020-01-10T00:00:00".parse().unwrap())
+            .unwrap();
+        assert_eq!(files(scratch.path()), paths[removed..], "{json}");
+        if backups.policy.compress {
+            let decoder = GzDecoder::new(File::open(&paths[removed]).unwrap());
+            assert_eq!(io::read_to_string(decoder).unwrap(), "text");
+        }
+    }
+}
+
+#[test]
+fn invalid_rotation_settings_name_the_cause() {
+    for (json, cause) in [
+        ("{maxsize: 1}", "improperly formatted log rotation config"),
+        ("[]", "expected a JSON object"),
+        (r#"{"maxsize": "1MB"}"#, "maxsize must be a whole number"),
+        (r#"{"compress": 1}"#, "compress must be true or false"),
+        (r#"{"max_size": 1}"#, "unknown key \"max_size\""),
+    ] {
+        assert!(Policy::parse(json).unwrap_err().contains(cause), "{json}");
+    }
+}

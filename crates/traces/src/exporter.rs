@@ -1,0 +1,165 @@
+//! Sends finished spans to the collector in batches. A slow or missing collector costs spans and never delays a call.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use kvorum_client::{Client, Config, Error};
+use kvorum_config::Tracing;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use crate::otlp::{self, ExportRequest, Resource, ResourceSpans, Scope, ScopeSpans, Span};
+
+const EXPORT_METHOD: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
+
+/// The instrumentation scopes of etcd's spans, which dashboards filter by.
+const SERVER_SCOPE: &str =
+    "go.opentelemetry.io/contrib/instrumentation/google.golang.org/grpc/otelgrpc";
+const INTERNAL_SCOPE: &str = "go.etcd.io/etcd";
+
+/// Spans that may wait for the collector. Further ones are dropped.
+const QUEUED_SPANS_MAX: usize = 8192;
+const BATCH_SPANS_MAX: usize = 512;
+
+/// Longest wait for a batch to fill, and the pause after a failed export.
+const EXPORT_INTERVAL: Duration = Duration::from_secs(5);
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long the collector may delay the end of the process.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(crate) struct Exporter {
+    /// Locked during an export, so that the last one waits for a batch in flight.
+    client: tokio::sync::Mutex<Client>,
+    resource: Resource,
+    queue: Mutex<Queue>,
+    batch_ready: Notify,
+}
+
+#[derive(Default)]
+struct Queue {
+    spans: VecDeque<Span>,
+    /// Spans dropped since the last warning.
+    dropped: usize,
+}
+
+impl Exporter {
+    pub(crate) fn new(settings: &Tracing) -> Result<Self, Error> {
+        let client = Client::new(&Config::new([&settings.address]))?;
+        let mut attributes = vec![otlp::text("service.name", &settings.service_name)];
+        if !settings.instance_id.is_empty() {
+            attributes.push(otlp::text("service.instance.id", &settings.instance_id));
+        }
+        Ok(Self {
+            client: client
+                .with_timeout(EXPORT_TIMEOUT)
+                .with_repeated_writes()
+                .into(),
+            resource: Resource { attributes },
+            queue: Mutex::default(),
+            batch_ready: Notify::new(),
+        })
+    }
+
+    /// Queues a finished span, or drops it if the queue is full.
+    pub(crate) fn push(&self, span: Span) {
+        let mut queue = self.queue();
+        if queue.spans.len() == QUEUED_SPANS_MAX {
+            queue.dropped += 1;
+            return;
+        }
+        queue.spans.push_back(span);
+        if queue.spans.len() == BATCH_SPANS_MAX {
+            self.batch_ready.notify_one();
+        }
+    }
+
+    /// Exports until the runtime stops.
+    pub(crate) async fn run(self: Arc<Self>) {
+        loop {
+            if self.queue().spans.len() < BATCH_SPANS_MAX {
+                let _ = timeout(EXPORT_INTERVAL, self.batch_ready.notified()).await;
+            }
+            if let Err(error) = self.export_batch().await {
+                tracing::warn!(%error, "failed to export spans; check --distributed-tracing-address");
+                tokio::time::sleep(EXPORT_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Exports the whole queue, within [`FINISH_TIMEOUT`].
+    pub(crate) async fn finish(&self) {
+        let drain = async { while let Ok(1..) = self.export_batch().await {} };
+        let _ = timeout(FINISH_TIMEOUT, drain).await;
+    }
+
+    /// Sends the oldest spans and returns their number.
+    async fn export_batch(&self) -> Result<usize, Error> {
+        let client = self.client.lock().await;
+        let batch = self.take_batch();
+        let count = batch.len();
+        if count == 0 {
+            return Ok(0);
+        }
+        let (server, internal) = batch
+            .into_iter()
+            .partition(|span| span.kind == otlp::KIND_SERVER);
+        let scopes =
+            [(SERVER_SCOPE, server), (INTERNAL_SCOPE, internal)].map(|(name, spans)| ScopeSpans {
+                scope: Scope {
+                    name: name.to_owned(),
+                },
+                spans,
+            });
+        let request = ExportRequest {
+            resources: vec![ResourceSpans {
+                resource: self.resource.clone(),
+                scopes: scopes.into(),
+            }],
+        };
+        client
+            .call_method(EXPORT_METHOD, &request)
+            .await
+            .map(|()| count)
+    }
+
+    fn take_batch(&self) -> Vec<Span> {
+        let mut queue = self.queue();
+        // Under lasting overload, one line per queue length is enough.
+        if queue.dropped >= queue.spans.len().max(1) {
+            let spans = std::mem::take(&mut queue.dropped);
+            tracing::warn!(spans, "dropped spans because the collector is too slow");
+        }
+        let count = queue.spans.len().min(BATCH_SPANS_MAX);
+        queue.spans.drain(..count).collect()
+    }
+
+    fn queue(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{BATCH_SPANS_MAX, Exporter, QUEUED_SPANS_MAX, Span, Tracing};
+
+    #[test]
+    fn full_queue_drops_new_spans() {
+        // Nothing is exported, so the address is never dialed.
+        let settings = Tracing {
+            address: "127.0.0.1:1".to_owned(),
+            ..Tracing::default()
+        };
+        let exporter = Exporter::new(&settings).unwrap();
+        for _ in 0..QUEUED_SPANS_MAX + 3 {
+            exporter.push(Span::default());
+        }
+        assert_eq!(exporter.queue().dropped, 3);
+        assert_eq!(exporter.take_batch().len(), BATCH_SPANS_MAX);
+        assert_eq!(
+            exporter.queue().spans.len(),
+            QUEUED_SPANS_MAX - BATCH_SPANS_MAX
+        );
+    }
+}

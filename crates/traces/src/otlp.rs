@@ -1,0 +1,146 @@
+//! The part of OTLP's messages that spans of this server use.
+//!
+//! Source of the field numbers: opentelemetry-proto v1, `trace_service.proto`, `trace.proto`, `common.proto`.
+
+/// Values of [`Span::kind`].
+pub(crate) const KIND_INTERNAL: i32 = 1;
+pub(crate) const KIND_SERVER: i32 = 2;
+
+/// The value of [`Status::code`] for a failed span.
+pub(crate) const STATUS_ERROR: i32 = 2;
+
+/// Longest text in an attribute. Longer ones are truncated.
+const TEXT_BYTES_MAX: usize = 1024;
+
+/// A text attribute. Bytes that are not UTF-8 are replaced, since collectors reject the whole batch for them.
+pub(crate) fn text(key: &str, bytes: impl AsRef<[u8]>) -> Attribute {
+    let bytes = bytes.as_ref();
+    let text = String::from_utf8_lossy(&bytes[..bytes.len().min(TEXT_BYTES_MAX)]);
+    let text = &text[..text.floor_char_boundary(TEXT_BYTES_MAX)];
+    attribute(
+        key,
+        Value {
+            text: Some(text.to_owned()),
+            ..Value::default()
+        },
+    )
+}
+
+pub(crate) fn number(key: &str, number: i64) -> Attribute {
+    attribute(
+        key,
+        Value {
+            number: Some(number),
+            ..Value::default()
+        },
+    )
+}
+
+pub(crate) fn flag(key: &str, flag: bool) -> Attribute {
+    attribute(
+        key,
+        Value {
+            flag: Some(flag),
+            ..Value::default()
+        },
+    )
+}
+
+fn attribute(key: &str, value: Value) -> Attribute {
+    Attribute {
+        key: key.to_owned(),
+        value,
+    }
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct ExportRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) resources: Vec<ResourceSpans>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct ResourceSpans {
+    #[prost(message, required, tag = "1")]
+    pub(crate) resource: Resource,
+    #[prost(message, repeated, tag = "2")]
+    pub(crate) scopes: Vec<ScopeSpans>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Resource {
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) attributes: Vec<Attribute>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct ScopeSpans {
+    #[prost(message, required, tag = "1")]
+    pub(crate) scope: Scope,
+    #[prost(message, repeated, tag = "2")]
+    pub(crate) spans: Vec<Span>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Scope {
+    #[prost(string, tag = "1")]
+    pub(crate) name: String,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Span {
+    #[prost(bytes, tag = "1")]
+    pub(crate) trace_id: Vec<u8>,
+    #[prost(bytes, tag = "2")]
+    pub(crate) id: Vec<u8>,
+    #[prost(string, tag = "3")]
+    pub(crate) trace_state: String,
+    #[prost(bytes, tag = "4")]
+    pub(crate) parent_id: Vec<u8>,
+    #[prost(string, tag = "5")]
+    pub(crate) name: String,
+    #[prost(int32, tag = "6")]
+    pub(crate) kind: i32,
+    #[prost(fixed64, tag = "7")]
+    pub(crate) start_nanos: u64,
+    #[prost(fixed64, tag = "8")]
+    pub(crate) end_nanos: u64,
+    #[prost(message, repeated, tag = "9")]
+    pub(crate) attributes: Vec<Attribute>,
+    #[prost(message, repeated, tag = "11")]
+    pub(crate) events: Vec<Event>,
+    #[prost(message, required, tag = "15")]
+    pub(crate) status: Status,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Event {
+    #[prost(fixed64, tag = "1")]
+    pub(crate) time_nanos: u64,
+    #[prost(string, tag = "2")]
+    pub(crate) name: String,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Status {
+    #[prost(int32, tag = "3")]
+    pub(crate) code: i32,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Attribute {
+    #[prost(string, tag = "1")]
+    pub(crate) key: String,
+    #[prost(message, required, tag = "2")]
+    pub(crate) value: Value,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Value {
+    #[prost(string, optional, tag = "1")]
+    pub(crate) text: Option<String>,
+    #[prost(bool, optional, tag = "2")]
+    pub(crate) flag: Option<bool>,
+    #[prost(int64, optional, tag = "3")]
+    pub(crate) number: Option<i64>,
+}

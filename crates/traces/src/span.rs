@@ -1,0 +1,69 @@
+//! A span that is being recorded.
+
+use std::sync::Arc;
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+use crate::exporter::Exporter;
+use crate::otlp::{self, Attribute, Span};
+use crate::sampling::Context;
+
+/// Ends and is exported when dropped.
+pub(crate) struct OpenSpan {
+    pub(crate) data: Span,
+    /// Durations use the monotonic clock.
+    started: Instant,
+    exporter: Arc<Exporter>,
+}
+
+impl OpenSpan {
+    /// Starts the span of a call.
+    pub(crate) fn server(
+        exporter: &Arc<Exporter>,
+        context: Context,
+        name: &str,
+        attributes: Vec<Attribute>,
+    ) -> Self {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        let data = Span {
+            trace_id: context.trace_id,
+            id: fastrand::u64(1..).to_be_bytes().into(),
+            parent_id: context.parent_id,
+            trace_state: context.trace_state,
+            name: name.to_owned(),
+            kind: otlp::KIND_SERVER,
+            start_nanos: now.unwrap_or_default().as_nanos() as u64,
+            attributes,
+            ..Span::default()
+        };
+        Self {
+            data,
+            started: Instant::now(),
+            exporter: Arc::clone(exporter),
+        }
+    }
+
+    /// Starts an internal span below this one.
+    pub(crate) fn child(&self, name: &str, attributes: Vec<Attribute>) -> Self {
+        let context = Context {
+            trace_id: self.data.trace_id.clone(),
+            parent_id: self.data.id.clone(),
+            trace_state: self.data.trace_state.clone(),
+        };
+        let mut child = Self::server(&self.exporter, context, name, attributes);
+        child.data.kind = otlp::KIND_INTERNAL;
+        child.data.start_nanos = self.nanos_at(child.started);
+        child
+    }
+
+    /// Converts a moment to Unix time.
+    pub(crate) fn nanos_at(&self, moment: Instant) -> u64 {
+        self.data.start_nanos + (moment - self.started).as_nanos() as u64
+    }
+}
+
+impl Drop for OpenSpan {
+    fn drop(&mut self) {
+        self.data.end_nanos = self.nanos_at(Instant::now());
+        self.exporter.push(std::mem::take(&mut self.data));
+    }
+}

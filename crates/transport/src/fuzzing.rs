@@ -1,0 +1,232 @@
+//! Entry points for fuzzers. Each takes any bytes, panics if a promise is broken, and returns whether the bytes were
+//! valid enough to reach the code behind the parser.
+
+use std::future::{Future, poll_fn};
+use std::pin::pin;
+use std::sync::{Arc, LazyLock};
+use std::task::Poll;
+
+use bytes::Bytes;
+use kvorum_metrics::Metrics;
+use tokio::net::UnixStream;
+use tokio::sync::watch;
+
+use crate::connection::{Connection, Shared};
+use crate::frames::{self, FrameHeader, PAYLOAD_BYTES_MAX, PREFACE};
+use crate::framing::MessageDecoder;
+use crate::hpack::{self, Decoder};
+use crate::routes::Routes;
+use crate::socket::{Rewound, Socket};
+use crate::{Body, Call, Credit, HttpBody, HttpExchange, HttpHandler, HttpReply, HttpRequest};
+use crate::{Method, MethodKind, Peer, ReplySink, RequestStream, Service, Settings, StreamSink};
+use crate::{Turn, answers, sniff};
+
+/// Limit of messages, bodies and header lists: small, so that inputs reach it.
+const BYTES_MAX: usize = 4096;
+
+/// Inputs arrive in chunks of this size, which splits most frames.
+const CHUNK_BYTES: usize = 61;
+
+static SHARED: LazyLock<Arc<Shared>> = LazyLock::new(|| {
+    let metrics = Arc::new(Metrics::new(false));
+    Arc::new(Shared {
+        service: Arc::new(Echo),
+        routes: Routes::new(&Echo),
+        metrics: metrics.grpc(Echo.methods()),
+        settings: Settings::new(metrics),
+    })
+});
+
+/// An HTTP/1 connection: the server answers with HTTP or not at all.
+pub fn http1(bytes: &[u8]) -> bool {
+    sniff::judge(bytes);
+    let output = converse(bytes, async |socket| {
+        let io = Rewound {
+            first: Bytes::new(),
+            socket,
+        };
+        let (_running, stop) = watch::channel(false);
+        crate::http1::serve(
+            io,
+            false,
+            Arc::new(Echo),
+            SHARED.settings.header_timeout,
+            stop,
+        )
+        .await;
+    });
+    assert!(output.is_empty() || output.starts_with(b"HTTP/1."));
+    output.windows(6).any(|part| part == b"200 OK")
+}
+
+/// An HTTP/2 connection after its preface, with pages and the methods `/f/Unary` and `/f/Bidi`: the invariants hold, and
+/// the server writes only whole frames and valid header blocks.
+pub fn http2(bytes: &[u8]) -> bool {
+    let output = converse(bytes, async |socket| {
+        let peer = Arc::new(Peer {
+            address: String::new(),
+            certificate_name: None,
+        });
+        let (first, shared) = (Bytes::from_static(PREFACE), Arc::clone(&SHARED));
+        let mut connection = pin!(Connection::new(
+            socket,
+            &first,
+            shared,
+            peer,
+            Some(Arc::new(Echo))
+        ));
+        poll_fn(|cx| {
+            let progress = connection.as_mut().poll(cx);
+            connection.check_invariants();
+            progress
+        })
+        .await;
+    });
+    let (mut rest, mut block) = (&output[..], Vec::new());
+    let mut decoder = Decoder::new(usize::MAX);
+    let mut has_answered = false;
+    while let Some((header, tail)) = rest.split_first_chunk() {
+        let header = FrameHeader::parse(*header);
+        assert!(header.length <= PAYLOAD_BYTES_MAX);
+        if matches!(header.kind, frames::HEADERS | frames::CONTINUATION) {
+            block.extend_from_slice(&tail[..header.length]);
+            if header.has(frames::END_HEADERS) {
+                assert!(decoder.decode(&std::mem::take(&mut block)).is_ok());
+            }
+        }
+        has_answered |= header.kind == frames::DATA;
+        rest = &tail[header.length..];
+    }
+    assert!(rest.is_empty() && block.is_empty(), "frames are whole");
+    has_answered
+}
+
+/// A header block: its fields stay within the limit and survive a round trip.
+pub fn header_block(bytes: &[u8]) -> bool {
+    let mut decoder = Decoder::new(BYTES_MAX);
+    // The second pass starts with the table that the first has filled.
+    let Ok(fields) = decoder.decode(bytes).and_then(|_| decoder.decode(bytes)) else {
+        return false;
+    };
+    let mut literals = Vec::new();
+    for (name, value) in &fields.list {
+        literals.push(0);
+        hpack::write_string(name, &mut literals);
+        hpack::write_string(value, &mut literals);
+    }
+    assert!(literals.len() <= BYTES_MAX);
+    assert_eq!(
+        decoder.decode(&literals).map(|again| again.list),
+        Ok(fields.list)
+    );
+    true
+}
+
+/// The data of a gRPC call with gzip: messages stay within the limit and do not depend on how the data is split.
+/// Returns the messages.
+pub fn messages(bytes: &[u8]) -> Vec<Bytes> {
+    let read = |chunk_bytes| {
+        let mut decoder = MessageDecoder::new(BYTES_MAX, true);
+        let mut messages = Vec::new();
+        let end = bytes.chunks(chunk_bytes).try_for_each(|chunk| {
+            decoder.push(chunk);
+            while let Some(message) = decoder.next()? {
+                assert!(message.len() <= BYTES_MAX);
+                messages.push(message);
+            }
+            Ok::<(), crate::Status>(())
+        });
+        (messages, end)
+    };
+    let whole = read(usize::MAX);
+    assert_eq!(whole, read(3));
+    if let Some(only) = MessageDecoder::only_message(bytes, BYTES_MAX) {
+        assert_eq!(whole.0, [only]);
+    }
+    whole.0
+}
+
+/// Sends `input` to a connection on this thread, and returns everything that it writes.
+fn converse(input: &[u8], serve: impl AsyncFnOnce(Socket)) -> Vec<u8> {
+    /// Turns after the last chunk, for answers that come from other tasks.
+    const IDLE_TURNS: usize = 4;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    runtime.expect("a runtime starts").block_on(async {
+        let (client, server) = UnixStream::pair().expect("a socket pair opens");
+        let mut serving = pin!(serve(Socket::Unix(server)));
+        let mut output = Vec::new();
+        for chunk in input.chunks(CHUNK_BYTES).chain([&[][..]; IDLE_TURNS]) {
+            // Fails only if the server has stopped reading.
+            let _ = rustix::io::write(&client, chunk);
+            tokio::task::yield_now().await;
+            let progress = poll_fn(|cx| Poll::Ready(serving.as_mut().poll(cx))).await;
+            let mut buffer = [0; BYTES_MAX];
+            while let Ok(length @ 1..) = rustix::io::read(&client, &mut buffer) {
+                output.extend_from_slice(&buffer[..length]);
+            }
+            if progress.is_ready() {
+                break;
+            }
+        }
+        output
+    })
+}
+
+/// Answers calls with their messages, and pages with their path.
+struct Echo;
+
+impl Service for Echo {
+    fn methods(&self) -> &[Method] {
+        &[
+            Method {
+                path: "/f/Unary",
+                kind: MethodKind::Unary,
+            },
+            Method {
+                path: "/f/Bidi",
+                kind: MethodKind::Bidi,
+            },
+        ]
+    }
+
+    fn unary(&self, _turn: &mut Turn, _call: Call, message: Bytes, reply: ReplySink) {
+        reply.send(Ok(Body::from_encoded(message)));
+    }
+
+    fn stream(&self, _call: Call, replies: StreamSink) -> Box<dyn RequestStream> {
+        Box::new(EchoStream(replies))
+    }
+}
+
+impl HttpHandler for Echo {
+    fn handle(&self, request: HttpRequest) -> HttpReply {
+        Box::pin(async { answers::text(request.path) })
+    }
+
+    fn exchange(&self, request: HttpRequest, body: HttpBody) -> HttpExchange {
+        Box::pin(async {
+            match body.whole(BYTES_MAX).await {
+                Ok(_) => answers::text(request.path).into(),
+                Err(_) => answers::error(400, "bad body").into(),
+            }
+        })
+    }
+}
+
+struct EchoStream(StreamSink);
+
+impl RequestStream for EchoStream {
+    fn message(&mut self, _turn: &mut Turn, message: Bytes, _credit: Credit) {
+        self.0.send(Body::from_encoded(message));
+    }
+
+    fn finished(&mut self, _turn: &mut Turn) {
+        self.0.finish(Ok(()));
+    }
+
+    fn room(&mut self) {}
+
+    fn closed(&mut self) {}
+}
