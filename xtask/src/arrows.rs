@@ -26,6 +26,15 @@ const ALLOWED: &[(&str, &[&str])] = &[
         &["kvorum-proto", "kvorum-member", "kvorum-logging"],
     ),
     (
+        "kvorum-auth",
+        &[
+            "kvorum-proto",
+            "kvorum-member",
+            "kvorum-config",
+            "kvorum-metrics",
+        ],
+    ),
+    (
         "kvorum-transport",
         &[
             "kvorum-proto",
@@ -46,6 +55,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-runtime",
         &[
+            "kvorum-auth",
             "kvorum-client",
             "kvorum-proto",
             "kvorum-storage",
@@ -60,6 +70,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-api",
         &[
+            "kvorum-auth",
             "kvorum-proto",
             "kvorum-storage",
             "kvorum-mvcc",
@@ -73,6 +84,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-server",
         &[
+            "kvorum-auth",
             "kvorum-proto",
             "kvorum-mvcc",
             "kvorum-member",
@@ -155,6 +167,8 @@ const PURE_OUTSIDE: &[(&str, &[&str])] = &[
     (
         "kvorum-member",
         &[
+            "base64",
+            "bcrypt",
             "bytes",
             "crc32c",
             "prost",

@@ -20,7 +20,7 @@ use super::value::Kind::{
     Origins, Path, Paths, Set, Span, Text, Urls,
 };
 
-use Class::{NoEffect, Refused, Works};
+use Class::{NoEffect, Works};
 
 /// What this release makes of a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,7 +119,6 @@ const NO_BACKEND: &str =
     "it tunes the backend of the official server, which this one does not have";
 const NO_GATEWAY: &str = "the JSON gateway is not there yet and stays off";
 const DISCOVERY: &str = "the discovery service is called without TLS";
-const AUTH: &str = "authentication is not there yet";
 const OLD: &str = "it belongs to older releases";
 
 /// The flags by section: name, kind and field, default, class; then the help.
@@ -372,13 +371,13 @@ pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
     ]),
     ("Auth", &[
         flag("auth-token",
-            Text(|c| &mut c.auth_token),
-            "simple", Refused(AUTH),
-            "Kind of token, 'simple' or 'jwt' with options."),
-        flag("bcrypt-cost", Count(|c| &mut c.bcrypt_cost), "10", NoEffect(AUTH),
+            Path(|c| &mut c.auth_token),
+            "simple", Works,
+            "Token type: 'simple', or 'jwt,sign-method=M,priv-key=FILE,pub-key=FILE,ttl=5m'."),
+        flag("bcrypt-cost", Count(|c| &mut c.bcrypt_cost), "10", Works,
             "Cost factor of password hashes, 4 to 31."),
-        flag("auth-token-ttl", Count(|c| &mut c.auth_token_ttl_seconds), "300", NoEffect(AUTH),
-            "Life of a simple token in seconds."),
+        flag("auth-token-ttl", Count(|c| &mut c.auth_token_ttl_seconds), "300", Works,
+            "Seconds after which an unused simple token expires."),
     ]),
     ("Profiling and monitoring", &[
         flag("enable-pprof",

@@ -129,8 +129,8 @@ pub struct Config {
     /// Host headers allowed without TLS; `*` allows all.
     pub host_whitelist: BTreeSet<String>,
 
-    /// `simple` or `jwt` with its options.
-    pub auth_token: String,
+    /// `simple` or `jwt` with its options, which include paths.
+    pub auth_token: OsString,
     /// Cost factor of password hashes.
     pub bcrypt_cost: u64,
     /// Life of a simple token in seconds.

@@ -15,6 +15,7 @@ use h2::{RecvStream, SendStream};
 use http::{HeaderMap, HeaderName, HeaderValue, Request};
 use kvorum_proto::etcdserverpb::{PutRequest, PutResponse};
 use prost::Message;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 use crate::machine_time::in_machine_time;
@@ -72,7 +73,8 @@ pub fn block_on<T>(future: impl Future<Output = T>) -> T {
 #[derive(Clone)]
 pub struct Connection {
     sender: SendRequest<Bytes>,
-    authority: String,
+    /// Scheme, host and port.
+    origin: String,
 }
 
 impl Connection {
@@ -106,6 +108,24 @@ impl Connection {
         let broken = |error: std::io::Error| Failure::Transport(error.to_string());
         let socket = TcpStream::connect(address).await.map_err(broken)?;
         socket.set_nodelay(true).map_err(broken)?;
+        Self::handshake(socket, format!("http://{address}"), bytes).await
+    }
+
+    /// Speaks HTTP/2 over a TLS connection to this machine.
+    ///
+    /// # Errors
+    /// The server does not answer in HTTP/2.
+    pub async fn over_tls(
+        socket: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    ) -> Result<Self, Failure> {
+        Self::handshake(socket, "https://127.0.0.1".to_owned(), WINDOW).await
+    }
+
+    async fn handshake(
+        socket: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        origin: String,
+        bytes: u32,
+    ) -> Result<Self, Failure> {
         let mut builder = h2::client::Builder::new();
         builder
             .initial_window_size(bytes)
@@ -114,10 +134,7 @@ impl Connection {
         let (sender, connection) = in_time(builder.handshake(socket)).await??;
         // It ends with the last handle; how it ended is seen by the calls on it.
         tokio::spawn(connection);
-        Ok(Self {
-            sender,
-            authority: address.to_string(),
-        })
+        Ok(Self { sender, origin })
     }
 
     /// One request, one answer. `method` is like `etcdserverpb.KV/Range`.
@@ -183,7 +200,7 @@ impl Connection {
         method: &str,
         headers: &[(&str, &[u8])],
     ) -> Result<Stream, Failure> {
-        let mut request = Request::post(format!("http://{}/{method}", self.authority))
+        let mut request = Request::post(format!("{}/{method}", self.origin))
             .header("content-type", "application/grpc")
             .header("te", "trailers")
             .body(())

@@ -5,7 +5,7 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use kvorum_e2e::grpc::{Connection, Failure, block_on};
+use kvorum_e2e::grpc::{Connection, block_on};
 use kvorum_e2e::http::{get, samples};
 use kvorum_e2e::peers::Subject;
 use kvorum_e2e::process::run;
@@ -14,26 +14,6 @@ use kvorum_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, HashKvRequest, HashKvResponse, HashRequest,
     HashResponse, LeaseGrantRequest, LeaseGrantResponse, PutRequest, PutResponse,
 };
-
-/// Methods that are known and not there yet.
-const MISSING_METHODS: [&str; 16] = [
-    "etcdserverpb.Auth/AuthEnable",
-    "etcdserverpb.Auth/AuthDisable",
-    "etcdserverpb.Auth/Authenticate",
-    "etcdserverpb.Auth/UserAdd",
-    "etcdserverpb.Auth/UserGet",
-    "etcdserverpb.Auth/UserList",
-    "etcdserverpb.Auth/UserDelete",
-    "etcdserverpb.Auth/UserChangePassword",
-    "etcdserverpb.Auth/UserGrantRole",
-    "etcdserverpb.Auth/UserRevokeRole",
-    "etcdserverpb.Auth/RoleAdd",
-    "etcdserverpb.Auth/RoleGet",
-    "etcdserverpb.Auth/RoleList",
-    "etcdserverpb.Auth/RoleDelete",
-    "etcdserverpb.Auth/RoleGrantPermission",
-    "etcdserverpb.Auth/RoleRevokePermission",
-];
 
 /// Pages of features that are not there.
 const MISSING_PAGES: [&str; 5] = [
@@ -87,27 +67,6 @@ async fn hash_kv(connection: &Connection) -> HashKvResponse {
         )
         .await
         .expect("a hash")
-}
-
-#[test]
-fn methods_that_are_missing_say_so_and_the_connection_lives() {
-    let server = ours(&[]);
-    block_on(async {
-        let connection = Connection::open(server.port()).await.expect("connects");
-        for method in MISSING_METHODS {
-            let answer = connection.call_bytes(method, &[]).await;
-            match answer {
-                Err(Failure::Status { code: 12, message }) => {
-                    assert!(
-                        message.ends_with("supported by this release"),
-                        "{method}: {message}"
-                    );
-                }
-                other => panic!("{method}: {other:?}"),
-            }
-        }
-        put(&connection, "a").await;
-    });
 }
 
 #[test]

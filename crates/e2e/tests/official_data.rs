@@ -15,10 +15,9 @@ use kvorum_e2e::process::{Outcome, run};
 use kvorum_e2e::server::{Server, new_folder};
 use kvorum_proto::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_proto::etcdserverpb::{
-    AlarmRequest, AlarmResponse, AuthEnableRequest, AuthEnableResponse, AuthUserAddRequest,
-    AuthUserAddResponse, AuthUserGrantRoleRequest, AuthUserGrantRoleResponse, AuthUserListRequest,
-    AuthUserListResponse, LeaseLeasesRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse, MemberListRequest, MemberListResponse,
+    AlarmRequest, AlarmResponse, AuthUserListRequest, AuthUserListResponse, LeaseLeasesRequest,
+    LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, MemberListRequest,
+    MemberListResponse,
 };
 
 const LIMIT: Duration = Duration::from_secs(120);
@@ -464,40 +463,9 @@ fn a_restore_that_is_refused_leaves_nothing_behind() {
     let _ = fs::remove_dir_all(folder);
 }
 
-#[test]
-fn a_directory_with_users_in_force_is_refused() {
-    let Some(mut theirs) = Server::start(Subject::Official371, &[]) else {
-        return;
-    };
-    block_on(async {
-        let server = Connection::open(theirs.port()).await.expect("connects");
-        let user = AuthUserAddRequest {
-            name: "root".to_owned(),
-            password: "secret".to_owned(),
-            ..AuthUserAddRequest::default()
-        };
-        let added: Result<AuthUserAddResponse, _> =
-            server.call("etcdserverpb.Auth/UserAdd", &user).await;
-        added.expect("a user");
-        let grant = AuthUserGrantRoleRequest {
-            user: "root".to_owned(),
-            role: "root".to_owned(),
-        };
-        let method = "etcdserverpb.Auth/UserGrantRole";
-        let granted: Result<AuthUserGrantRoleResponse, _> = server.call(method, &grant).await;
-        granted.expect("a role");
-        let method = "etcdserverpb.Auth/AuthEnable";
-        let enabled: Result<AuthEnableResponse, _> =
-            server.call(method, &AuthEnableRequest {}).await;
-        enabled.expect("switched on");
-    });
-    theirs.terminate();
-    check_refused(&theirs, "authentication is on");
-}
-
 /// What a server did not write into its database before it was killed is in its log alone.
 #[test]
-fn changes_of_users_behind_the_database_wait_for_the_official_server() {
+fn changes_to_users_behind_the_database_are_replayed() {
     // 3.7 also writes its database whenever it has set the storage version.
     for subject in [Subject::Official3423, Subject::Official351] {
         // The database is written once in an hour.
@@ -514,18 +482,11 @@ fn changes_of_users_behind_the_database_wait_for_the_official_server() {
         });
         let before = look(&theirs);
         theirs.kill();
-        check_refused(&theirs, "changes users or roles");
-        // The remedy that the text names.
-        theirs.launch();
-        theirs.wait_ready();
-        // It says that it is ready before it takes signals.
-        assert_eq!(look(&theirs), before, "{subject:?}");
-        theirs.terminate();
         let mut ours = Server::prepare(Subject::Kvorum, &[]).expect("ours is always there");
         folder::copy(&theirs.data_directory(), &ours.data_directory());
         ours.launch();
         ours.wait_ready();
-        assert!(ours.logs("users-and-roles\":3", LIMIT), "{subject:?}");
+        assert!(users(&ours).contains(&"late".to_owned()), "{subject:?}");
         assert_eq!(look(&ours), before, "{subject:?}");
     }
 }

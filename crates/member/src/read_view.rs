@@ -6,7 +6,7 @@ use kvorum_mvcc::View;
 use kvorum_proto::ids::{LogIndex, Term};
 
 use crate::alarm::Alarms;
-use crate::auth;
+use crate::auth::AuthStore;
 use crate::cluster::{Downgrade, Roster, Version};
 
 /// The replicated state without leases, at one applied entry. Never changes and is cheap to clone.
@@ -33,8 +33,6 @@ pub struct ClusterState {
     pub version: Option<Version>,
     /// The running downgrade, if any.
     pub downgrade: Downgrade,
-    /// Whether authentication is enabled, and its revision.
-    pub auth: auth::Status,
-    /// Users and roles imported from an official server.
-    pub auth_kept: auth::Kept,
+    /// Users and roles.
+    pub auth: Arc<AuthStore>,
 }

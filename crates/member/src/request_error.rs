@@ -123,6 +123,51 @@ pub enum RequestError {
     /// Users or permissions have changed since the request was checked.
     #[error("auth revision is old")]
     AuthOldRevision,
+    /// The user is unknown or the password is wrong.
+    #[error("authentication failed, invalid user ID or password")]
+    AuthFailed,
+    /// The user cannot log in with a password, or a password hash is not base64.
+    #[error("authentication failed, password was given for no password user")]
+    NoPasswordUser,
+    /// The password is longer than bcrypt can hash.
+    #[error("password length exceeds 72 bytes")]
+    PasswordTooLong,
+    /// This member has no private key to sign a JWT with.
+    #[error("token signing attempted with verify-only key")]
+    VerifyOnlyKey,
+    /// Authentication cannot be enabled without the user root.
+    #[error("root user does not exist")]
+    RootUserNotExist,
+    /// Authentication cannot be enabled while the user root lacks the root role.
+    #[error("root user does not have root role")]
+    RootRoleNotExist,
+    /// There is no user with this name.
+    #[error("user name not found")]
+    UserNotFound,
+    /// A user with this name already exists.
+    #[error("user name already exists")]
+    UserAlreadyExist,
+    /// The role has no name.
+    #[error("role name is empty")]
+    RoleEmpty,
+    /// There is no role with this name.
+    #[error("role name not found")]
+    RoleNotFound,
+    /// A role with this name already exists.
+    #[error("role name already exists")]
+    RoleAlreadyExist,
+    /// The user does not have the role to revoke.
+    #[error("role is not granted to the user")]
+    RoleNotGranted,
+    /// The request to grant a permission contains none.
+    #[error("permission not given")]
+    PermissionNotGiven,
+    /// The role does not have the permission to revoke.
+    #[error("permission is not granted to the role")]
+    PermissionNotGranted,
+    /// The change would remove root while authentication is enabled, or a permission covers no key.
+    #[error("invalid auth management")]
+    InvalidAuthManagement,
     /// The cluster has no leader.
     #[error("no leader")]
     NoLeader,

@@ -57,6 +57,15 @@ impl Interval {
         Interval { start: key, end }
     }
 
+    /// The `range_end` of a request for these keys.
+    pub fn range_end(&self) -> &[u8] {
+        match &self.end {
+            End::Single => &[],
+            End::Unbounded => WIRE_UNBOUNDED,
+            End::Before(end) => end,
+        }
+    }
+
     /// Whether a key lies inside.
     pub fn contains(&self, key: &[u8]) -> bool {
         match &self.end {

@@ -1,12 +1,11 @@
 //! Requests as they stand in the log.
 //!
-//! An entry is an `InternalRaftRequest`: one request and a header with its id. A request of a client is such a field
+//! An entry is an `InternalRaftRequest`: one request and a header with its id and user. A request of a client is such a field
 //! already, but for its key and length, so its bytes are taken as they came and not encoded again.
 
 use bytes::Bytes;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
-use kvorum_proto::ids::RequestId;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 
@@ -40,11 +39,7 @@ impl Asked<'_> {
     }
 
     /// Its entry.
-    pub(super) fn entry(self, id: RequestId) -> Bytes {
-        let header = RequestHeader {
-            id: id.0,
-            ..RequestHeader::default()
-        };
+    pub(super) fn entry(self, header: RequestHeader) -> Bytes {
         let payload = match self {
             Self::Made(payload) => payload,
             Self::Sent(payload, message) => match field_of(payload) {
@@ -88,7 +83,9 @@ fn splice(header: &RequestHeader, field: u32, message: &[u8]) -> Bytes {
 
 #[cfg(test)]
 mod tests {
+    use kvorum_member::auth::Principal;
     use kvorum_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
+    use kvorum_proto::ids::RequestId;
 
     use super::*;
 
@@ -111,9 +108,9 @@ mod tests {
             (Payload::Txn(TxnRequest::default()), Vec::new()),
         ];
         for (payload, message) in cases {
-            let id = RequestId(u64::MAX);
-            let spliced = Asked::Sent(&payload, &message.into()).entry(id);
-            assert_eq!(spliced, Asked::Made(payload).entry(id));
+            let header = || Principal::SERVER.to_header(RequestId(u64::MAX));
+            let spliced = Asked::Sent(&payload, &message.into()).entry(header());
+            assert_eq!(spliced, Asked::Made(payload).entry(header()));
             assert_eq!(
                 spliced.len(),
                 spliced.to_vec().capacity(),

@@ -20,6 +20,13 @@ pub fn text(error: RequestError) -> &'static str {
     row(error).1
 }
 
+/// The `cancel_reason` of a watcher that ends with this error. Go clients compare it with their own form of the status.
+#[must_use]
+pub fn cancel_reason(error: RequestError) -> String {
+    let (code, text) = row(error);
+    format!("rpc error: code = {} desc = {text}", code.name())
+}
+
 fn row(error: RequestError) -> (Code, &'static str) {
     use Code::*;
     use RequestError as E;
@@ -89,6 +96,39 @@ fn row(error: RequestError) -> (Code, &'static str) {
         ),
         E::InvalidAuthToken => (Unauthenticated, "etcdserver: invalid auth token"),
         E::AuthOldRevision => (InvalidArgument, "etcdserver: revision of auth store is old"),
+        E::AuthFailed => (
+            InvalidArgument,
+            "etcdserver: authentication failed, invalid user ID or password",
+        ),
+        E::NoPasswordUser => (
+            Unknown,
+            "auth: authentication failed, password was given for no password user",
+        ),
+        E::PasswordTooLong => (Unknown, "bcrypt: password length exceeds 72 bytes"),
+        E::VerifyOnlyKey => (
+            Unknown,
+            "auth: token signing attempted with verify-only key",
+        ),
+        E::RootUserNotExist => (FailedPrecondition, "etcdserver: root user does not exist"),
+        E::RootRoleNotExist => (
+            FailedPrecondition,
+            "etcdserver: root user does not have root role",
+        ),
+        E::UserNotFound => (FailedPrecondition, "etcdserver: user name not found"),
+        E::UserAlreadyExist => (FailedPrecondition, "etcdserver: user name already exists"),
+        E::RoleEmpty => (InvalidArgument, "etcdserver: role name is empty"),
+        E::RoleNotFound => (FailedPrecondition, "etcdserver: role name not found"),
+        E::RoleAlreadyExist => (FailedPrecondition, "etcdserver: role name already exists"),
+        E::RoleNotGranted => (
+            FailedPrecondition,
+            "etcdserver: role is not granted to the user",
+        ),
+        E::PermissionNotGiven => (InvalidArgument, "etcdserver: permission not given"),
+        E::PermissionNotGranted => (
+            FailedPrecondition,
+            "etcdserver: permission is not granted to the role",
+        ),
+        E::InvalidAuthManagement => (InvalidArgument, "etcdserver: invalid auth management"),
         E::NoLeader => (Unavailable, "etcdserver: no leader"),
         E::NotLeader => (FailedPrecondition, "etcdserver: not leader"),
         E::LeaderChanged => (Unavailable, "etcdserver: leader changed"),

@@ -116,10 +116,11 @@ impl Times {
     pub(super) fn applied(
         &mut self,
         metrics: &Metrics,
+        kind: &'static str,
         result: &Result<Response, RequestError>,
         elapsed: Duration,
     ) {
-        let operation = result.as_ref().map_or("", operation);
+        let operation = result.as_ref().map_or("", |it| operation(it, kind));
         let succeeded = result.is_ok();
         known(&mut self.applied, operation, succeeded, || {
             let labels = [operation, success(succeeded), "v3"];
@@ -219,6 +220,22 @@ pub(super) fn kind(payload: &Payload) -> &'static str {
         Payload::LeaseCheckpoint(_) => "LeaseCheckpoint",
         Payload::Alarm(_) => "Alarm",
         Payload::AuthStatus(_) => "AuthStatus",
+        Payload::Authenticate(_) => "Authenticate",
+        Payload::AuthEnable(_) => "AuthEnable",
+        Payload::AuthDisable(_) => "AuthDisable",
+        Payload::AuthUserAdd(_) => "AuthUserAdd",
+        Payload::AuthUserGet(_) => "AuthUserGet",
+        Payload::AuthUserList(_) => "AuthUserList",
+        Payload::AuthUserDelete(_) => "AuthUserDelete",
+        Payload::AuthUserChangePassword(_) => "AuthUserChangePassword",
+        Payload::AuthUserGrantRole(_) => "AuthUserGrantRole",
+        Payload::AuthUserRevokeRole(_) => "AuthUserRevokeRole",
+        Payload::AuthRoleAdd(_) => "AuthRoleAdd",
+        Payload::AuthRoleGet(_) => "AuthRoleGet",
+        Payload::AuthRoleList(_) => "AuthRoleList",
+        Payload::AuthRoleDelete(_) => "AuthRoleDelete",
+        Payload::AuthRoleGrantPermission(_) => "AuthRoleGrantPermission",
+        Payload::AuthRoleRevokePermission(_) => "AuthRoleRevokePermission",
         Payload::ClusterVersionSet(_) => "ClusterVersionSet",
         Payload::ClusterMemberAttrSet(_) => "ClusterMemberAttrSet",
         Payload::DowngradeInfoSet(_) => "DowngradeInfoSet",
@@ -229,7 +246,7 @@ pub(super) fn kind(payload: &Payload) -> &'static str {
 
 /// The label that official servers give a request.
 /// Source: etcd v3.7.1 `server/etcdserver/apply/apply.go`.
-fn operation(response: &Response) -> &'static str {
+fn operation(response: &Response, kind: &'static str) -> &'static str {
     match response {
         Response::Range(_) => "Range",
         Response::Put(_) => "Put",
@@ -240,6 +257,7 @@ fn operation(response: &Response) -> &'static str {
         Response::LeaseRevoke { .. } => "LeaseRevoke",
         Response::Alarm { .. } => "Alarm",
         Response::AuthStatus { .. } => "AuthStatus",
+        Response::Auth { .. } => kind,
         Response::MemberAdd { .. } | Response::Members(_) => "ConfChange",
         Response::Done { .. } => "ClusterMemberAttrSet",
     }
@@ -283,6 +301,9 @@ pub(super) fn cluster(metrics: &Metrics, local: MemberId, cluster: &ClusterState
     if let Some(version) = cluster.version {
         metrics.cluster_version.with(&[&version.short()]).set(1.0);
     }
+    metrics
+        .auth_revision
+        .set(cluster.auth.status().revision as f64);
     alarms(metrics, &cluster.alarms);
     known_peers(metrics, local, &cluster.roster);
 }

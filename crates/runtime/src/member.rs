@@ -116,6 +116,13 @@ impl Member {
         times.requested(self.metrics(), since.elapsed());
     }
 
+    /// Runs `requests` as a turn of its own, for code outside a connection's task.
+    pub fn in_turn(&self, requests: impl FnOnce(&mut Turn)) {
+        let mut turn = Turn::default();
+        requests(&mut turn);
+        self.end_turn(&mut turn);
+    }
+
     /// Sends all requests that the calls of a turn have made, together.
     pub fn end_turn(&self, turn: &mut Turn) {
         let Some(command) = take_commands(turn, self.0.queue.spare_lists()) else {

@@ -9,6 +9,7 @@ mod leases;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kvorum_auth::Credentials;
 use kvorum_member::apply::RequestError;
 use kvorum_proto::ids::{LogIndex, MemberId};
 use tokio::sync::oneshot;
@@ -188,7 +189,11 @@ async fn promote(member: &Member, request: &HttpRequest) -> HttpResponse {
         let text = format!("member {name} not found in cluster");
         return of_cluster(member.identity(), answers::error(404, &text));
     };
-    let response = match reconfigure::promote_here(member, id).await {
+    let promoted = async {
+        check_root_token(member, request)?;
+        reconfigure::promote_here(member, id).await
+    };
+    let response = match promoted.await {
         Ok(_) => return members(member),
         Err(RequestError::MemberNotFound) => answers::error(404, "membership: ID not found"),
         Err(RequestError::MemberNotLearner) => {
@@ -207,6 +212,17 @@ async fn promote(member: &Member, request: &HttpRequest) -> HttpResponse {
         }
     };
     of_cluster(member.identity(), response)
+}
+
+/// Checks the client's token that a follower has forwarded.
+fn check_root_token(member: &Member, request: &HttpRequest) -> Result<(), RequestError> {
+    let credentials = Credentials {
+        token: request.header("authorization").map(str::as_bytes),
+        certificate_name: None,
+    };
+    let store = &member.read_view().cluster.auth;
+    let user = member.authenticator().identify(credentials, store)?;
+    store.access(user.principal()).check_root()
 }
 
 fn protobuf(message: &impl prost::Message) -> HttpResponse {

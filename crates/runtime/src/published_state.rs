@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
+use kvorum_auth::Authenticator;
 use kvorum_member::apply::{ReadView, Response};
 use kvorum_member::consensus::Leadership;
 use kvorum_mvcc::View;
@@ -23,6 +24,7 @@ pub struct PublishedState {
     identity: Identity,
     metrics: Arc<Metrics>,
     watch: WatchHandle,
+    authenticator: Arc<Authenticator>,
     /// Replaced after each batch of applied entries.
     view: ArcSwap<ReadView>,
     /// Size of the store as of `view`, for the quota.
@@ -42,12 +44,14 @@ impl PublishedState {
         identity: Identity,
         view: ReadView,
         watch: WatchHandle,
+        authenticator: Arc<Authenticator>,
         metrics: Arc<Metrics>,
     ) -> Self {
         Self {
             identity,
             metrics,
             watch,
+            authenticator,
             stored_bytes: AtomicU64::new(view.keys.sizes().total_bytes),
             is_learner: AtomicBool::new(is_learner(identity, &view)),
             view: ArcSwap::from_pointee(view),
@@ -72,6 +76,18 @@ impl PublishedState {
     /// The same metrics, for a thread that keeps them.
     pub(crate) fn shared_metrics(&self) -> &Arc<Metrics> {
         &self.metrics
+    }
+
+    /// Identifies callers.
+    #[must_use]
+    pub fn authenticator(&self) -> &Authenticator {
+        &self.authenticator
+    }
+
+    /// Whether requests need a user.
+    #[must_use]
+    pub fn is_auth_enabled(&self) -> bool {
+        self.look(|view| view.cluster.auth.status().enabled)
     }
 
     /// Opens watch streams.
@@ -161,6 +177,11 @@ impl PublishedState {
 
     /// Replaces the view and what is derived from it.
     pub(super) fn publish(&self, view: ReadView) {
+        // Before the view and its events, so that no watcher sees a change made after it lost its permission.
+        if self.look(|old| old.cluster.auth.status()) != view.cluster.auth.status() {
+            self.watch
+                .permissions_changed(Arc::clone(&view.cluster.auth));
+        }
         let stored = view.keys.sizes().total_bytes;
         let is_learner = is_learner(self.identity, &view);
         self.is_learner.store(is_learner, Ordering::Relaxed);
@@ -184,6 +205,7 @@ fn is_learner(identity: Identity, view: &ReadView) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use kvorum_config::Config;
     use kvorum_member::apply::ClusterState;
     use kvorum_mvcc::Store;
     use kvorum_proto::ids::{ClusterId, LeaseId, LogIndex, Term};
@@ -206,7 +228,9 @@ mod tests {
         };
         let (watch, _watchers) = watch_thread::door();
         let metrics = Arc::new(Metrics::new(false));
-        let published = PublishedState::new(identity, view(&store), watch, metrics);
+        let authenticator = Authenticator::open(&Config::default(), Arc::clone(&metrics)).unwrap();
+        let published =
+            PublishedState::new(identity, view(&store), watch, authenticator.into(), metrics);
         let mut txn = store.begin();
         txn.put(b"k", b"v", LeaseId(0));
         txn.finish().expect("a put");

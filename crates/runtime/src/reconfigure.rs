@@ -176,9 +176,16 @@ pub async fn update(
 ///
 /// # Errors
 /// What the checks or the log say against it.
-pub async fn promote(member: &Member, id: MemberId) -> Result<Members, RequestError> {
+pub async fn promote(
+    member: &Member,
+    id: MemberId,
+    token: Option<&[u8]>,
+) -> Result<Members, RequestError> {
     let outcome = match promote_here(member, id).await {
-        Err(RequestError::NotLeader) => promote_there(member, id).await,
+        // The leader checks the caller's token. A certificate cannot be forwarded.
+        Err(RequestError::NotLeader) if token.is_some() || !member.is_auth_enabled() => {
+            promote_there(member, id, token).await
+        }
         outcome => outcome,
     };
     count_promotion(member, &outcome);
@@ -226,12 +233,17 @@ pub(crate) async fn promote_here(member: &Member, id: MemberId) -> Result<Member
     Ok(members)
 }
 
-async fn promote_there(member: &Member, id: MemberId) -> Result<Members, RequestError> {
+async fn promote_there(
+    member: &Member,
+    id: MemberId,
+    token: Option<&[u8]>,
+) -> Result<Members, RequestError> {
     let dialer = member.dialer();
     let passed_on = async {
         loop {
             for url in leader_urls(member) {
-                if let Some(outcome) = ask::promote(&dialer, &url, id, PASS_ON_TIMEOUT).await {
+                if let Some(outcome) = ask::promote(&dialer, &url, id, token, PASS_ON_TIMEOUT).await
+                {
                     let members = outcome?;
                     return Ok(members.iter().map(RosterMember::to_wire).collect());
                 }

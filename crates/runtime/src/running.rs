@@ -10,6 +10,7 @@ use std::sync::mpsc::channel;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use kvorum_auth::Authenticator;
 use kvorum_member::apply;
 use kvorum_mvcc::watch;
 use kvorum_proto::ids::MemberId;
@@ -55,6 +56,8 @@ pub struct Start {
     pub watch: watch::Config,
     /// What services ask about.
     pub member: MemberSettings,
+    /// Identifies callers.
+    pub authenticator: Arc<Authenticator>,
     /// What the links to peers need.
     pub peers: PeerSettings,
     /// Time between two rounds in which all files of the state are read again; zero for never.
@@ -108,12 +111,7 @@ impl Running {
         let (watch, watchers) = watch_thread::door();
         let view = core.apply().read_view();
         let revision = view.keys.current_revision();
-        let watch_thread = watchers.start(
-            start.watch,
-            view.keys.clone(),
-            clock,
-            Arc::clone(&start.metrics),
-        )?;
+        let watch_thread = watchers.start(start.watch, &view, clock, Arc::clone(&start.metrics))?;
         let disks = DiskThreads::start(executor, background, &queue, &start.metrics)?;
         let receiving = state.clone();
         let latency = disks.load().latency().clone();
@@ -122,7 +120,8 @@ impl Running {
             member: identity.member,
             first_request: requests.first(),
         };
-        let published = PublishedState::new(identity, view, watch, start.metrics);
+        let published =
+            PublishedState::new(identity, view, watch, start.authenticator, start.metrics);
         let published = Arc::new(published);
         let runtime = start.peers.runtime;
         let workers = runtime.metrics().num_workers();

@@ -7,6 +7,8 @@
 //! over in order against how many the queue still holds. When the queue is full the transport calls back once half of
 //! it is free again; until then the stream's watchers stay cursors.
 
+mod permissions;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -15,9 +17,13 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes};
-use kvorum_member::apply::RequestError;
+use kvorum_auth::CallUser;
+use kvorum_member::apply::{ReadView, RequestError};
+use kvorum_member::auth::AuthStore;
 use kvorum_mvcc::View;
 use kvorum_mvcc::watch::{Config, Input, Message, Output, OutputAmount, StreamId, WatchHub};
+use kvorum_proto::etcdserverpb::WatchCreateRequest;
+use kvorum_proto::ids::Moment;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::waiters::NumberMap;
@@ -64,6 +70,14 @@ enum Command {
         input: Input,
         credit: Option<Credit>,
     },
+    Create {
+        stream: StreamId,
+        request: WatchCreateRequest,
+        view: View,
+        user: Result<CallUser, RequestError>,
+        credit: Option<Credit>,
+    },
+    Permissions(Arc<AuthStore>),
     Room {
         stream: StreamId,
     },
@@ -119,6 +133,29 @@ impl WatchHandle {
         self.send(Command::Hub { input, credit });
     }
 
+    /// Creates a watcher that starts after `view`, and keeps it for as long as `user` may read its keys.
+    pub fn create(
+        &self,
+        stream: StreamId,
+        request: WatchCreateRequest,
+        view: View,
+        user: Result<CallUser, RequestError>,
+        credit: Option<Credit>,
+    ) {
+        self.send(Command::Create {
+            stream,
+            request,
+            view,
+            user,
+            credit,
+        });
+    }
+
+    /// Cancels the watchers that these users and roles no longer allow.
+    pub(super) fn permissions_changed(&self, store: Arc<AuthStore>) {
+        self.send(Command::Permissions(store));
+    }
+
     /// The stream's queue has room again.
     pub fn room(&self, stream: StreamId) {
         self.send(Command::Room { stream });
@@ -167,12 +204,13 @@ impl Pending {
     pub(super) fn start(
         self,
         config: Config,
-        view: View,
+        view: &ReadView,
         clock: Clock,
         metrics: Arc<Metrics>,
     ) -> std::io::Result<JoinHandle<()>> {
         let mut watchers = Watchers {
-            hub: WatchHub::new(config, view),
+            hub: WatchHub::new(config, view.keys.clone()),
+            permissions: Arc::clone(&view.cluster.auth),
             clock,
             metrics,
             streams: NumberMap::default(),
@@ -188,6 +226,8 @@ impl Pending {
 /// One stream as the thread knows it.
 struct Stream {
     target: Target,
+    /// The owner of its watchers.
+    user: CallUser,
     /// Sizes of the messages handed over and not known to have left, oldest first.
     handed: VecDeque<usize>,
     /// The sum of them.
@@ -199,6 +239,8 @@ struct Stream {
 
 struct Watchers {
     hub: WatchHub,
+    /// At least as new as any view or event that this thread has seen.
+    permissions: Arc<AuthStore>,
     clock: Clock,
     metrics: Arc<Metrics>,
     streams: NumberMap<StreamId, Stream>,
@@ -259,6 +301,7 @@ impl Watchers {
                 self.hub.step(now, Input::Compacted { view });
                 let state = Stream {
                     target,
+                    user: CallUser::default(),
                     handed: VecDeque::new(),
                     handed_bytes: 0,
                     held: Vec::new(),
@@ -278,15 +321,27 @@ impl Watchers {
                     },
                 );
             }
-            Command::Hub { input, credit } => {
-                let stream = stream_of(&input);
-                self.hub.step(now, input);
-                // Answers must be in the queue before it is asked whether it is full.
-                if let (Some(stream), Some(credit)) = (stream, credit) {
-                    self.deliver();
-                    self.hold_if_full(stream, credit);
-                }
+            Command::Hub { input, credit } => self.step_hub(now, input, credit),
+            Command::Create {
+                stream,
+                request,
+                view,
+                user,
+                credit,
+            } => {
+                let denied = self.check_new_watcher(stream, &request, user).err();
+                self.step_hub(
+                    now,
+                    Input::Create {
+                        stream,
+                        request,
+                        view,
+                        denied,
+                    },
+                    credit,
+                );
             }
+            Command::Permissions(store) => self.recheck_watchers(store),
             Command::Room { stream } => self.room(stream),
             Command::Close { stream } => {
                 self.streams.remove(&stream);
@@ -295,6 +350,16 @@ impl Watchers {
             Command::Stop => return false,
         }
         true
+    }
+
+    fn step_hub(&mut self, now: Moment, input: Input, credit: Option<Credit>) {
+        let stream = stream_of(&input);
+        self.hub.step(now, input);
+        // Answers must be in the queue before it is asked whether it is full.
+        if let (Some(stream), Some(credit)) = (stream, credit) {
+            self.deliver();
+            self.hold_if_full(stream, credit);
+        }
     }
 
     /// Hands all messages to their streams and tells the hub what has left since.

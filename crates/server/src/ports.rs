@@ -274,7 +274,6 @@ pub(crate) fn announce(config: &Config, identity: Identity, metrics: &Metrics) {
     metrics
         .quota
         .set(config.quota_bytes().unwrap_or_default() as f64);
-    metrics.auth_revision.set(1.0);
     for (name, stage, enabled) in config.feature_gates.all() {
         let enabled = f64::from(u8::from(enabled));
         metrics

@@ -19,6 +19,7 @@ use crate::security::{ClientSecurity, PeerSecurity};
 use crate::signals::{Signals, StopSignal};
 use crate::{limits, service};
 use kvorum_api::v3::{Api, Limits, Services};
+use kvorum_auth::Authenticator;
 use kvorum_config::{self as config, Config};
 use kvorum_logging as log;
 use kvorum_metrics::Metrics;
@@ -97,6 +98,8 @@ fn start(
     metrics: &Arc<Metrics>,
     (runtime, dialer): (&tokio::runtime::Handle, Dialer),
 ) -> anyhow::Result<Running> {
+    let authenticator = Arc::new(Authenticator::open(config, Arc::clone(metrics))?);
+    runtime.spawn(Arc::clone(&authenticator).watch_key_files());
     let mut requests = None;
     let booted = bootstrap::boot(config, directory, runtime, &dialer, |member| {
         requests.insert(Requests::new(member)).first()
@@ -129,6 +132,7 @@ fn start(
             strict_reconfig_check: config.strict_reconfig_check,
             learners_max: usize::try_from(config.max_learners).unwrap_or(usize::MAX),
         },
+        authenticator,
         peers: PeerSettings {
             urls: config
                 .initial_advertise_peer_urls

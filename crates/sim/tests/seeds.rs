@@ -105,6 +105,8 @@ const FLOOR: &[(&str, u64)] = &[
     ("processes stopped by a failed job", 300),
     ("quotas cleared", 500),
     ("quotas reached", 500),
+    ("reads allowed by a role", 2_000),
+    ("reads denied", 2_000),
     ("reads of compacted revisions", 2_000),
     ("reads of the disk failed", 60),
     ("reads", 200_000),
@@ -142,6 +144,8 @@ const FLOOR: &[(&str, u64)] = &[
     ("watches ended by a compaction", 4_000),
     ("worlds of one member", 50),
     ("worlds of seven members", 30),
+    ("writes denied", 2_000),
+    ("writes denied by an old auth revision", 200),
     ("writes failed", 70),
     ("writes", 300_000),
 ];

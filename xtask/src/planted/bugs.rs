@@ -5,6 +5,33 @@ use super::Bug;
 /// `BUG` stands for the question whether this bug is the one that the run has.
 pub(super) const BUGS: &[Bug] = &[
     Bug {
+        name: "apply does not check permissions",
+        file: "member/src/apply/machine.rs",
+        drill: None,
+        change: (
+            "access.check_request(&payload, Some(&self.state.grants))?;",
+            "if !BUG { access.check_request(&payload, Some(&self.state.grants))?; }",
+        ),
+    },
+    Bug {
+        name: "a permission on the first key of a range covers all of it",
+        file: "member/src/auth/access.rs",
+        drill: None,
+        change: (
+            "=> next = end,",
+            "=> if BUG { return true } else { next = end },",
+        ),
+    },
+    Bug {
+        name: "a checkpoint is opened without its permissions",
+        file: "member/src/auth/store.rs",
+        drill: None,
+        change: (
+            "self.roles.insert(name, Arc::new(role));",
+            "self.roles.insert(name, Arc::new(if BUG { Role::default() } else { role }));",
+        ),
+    },
+    Bug {
         name: "a leader counts its own copy before it is synced",
         file: "member/src/consensus/driver/turn.rs",
         drill: None,

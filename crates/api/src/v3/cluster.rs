@@ -1,19 +1,18 @@
-//! Members, and users as far as a cluster without users is asked about them.
+//! The Cluster service: lists and changes members.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::etcdserverpb::{
-    AuthStatusRequest, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
+    MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
     MemberUpdateRequest, MemberUpdateResponse,
 };
 use kvorum_proto::ids::MemberId;
 
-use super::{Api, body, decode_or_answer, status};
+use super::{Api, access, body, decode_or_answer, status};
 use kvorum_runtime::reconfigure;
-use kvorum_transport::{ReplySink, Turn};
+use kvorum_transport::{Call, ReplySink, Turn};
 
 pub(super) fn member_list(api: &Arc<Api>, turn: &mut Turn, message: Bytes, reply: ReplySink) {
     let request: MemberListRequest = decode_or_answer!(message, reply);
@@ -83,24 +82,15 @@ pub(super) fn member_update(api: &Arc<Api>, message: Bytes, reply: ReplySink) {
     });
 }
 
-pub(super) fn member_promote(api: &Arc<Api>, message: Bytes, reply: ReplySink) {
+pub(super) fn member_promote(api: &Arc<Api>, call: Call, message: Bytes, reply: ReplySink) {
     let request: MemberPromoteRequest = decode_or_answer!(message, reply);
     let member = api.member.clone();
     api.answer_by_task(reply, async move {
-        let outcome = reconfigure::promote(&member, MemberId(request.id)).await;
+        let outcome =
+            reconfigure::promote(&member, MemberId(request.id), access::token(&call)).await;
         body(&MemberPromoteResponse {
             header: Some(member.header(0)),
             members: outcome.map_err(status)?,
         })
     });
-}
-
-pub(super) fn auth_status(api: &Arc<Api>, turn: &mut Turn, message: Bytes, reply: ReplySink) {
-    let request: AuthStatusRequest = decode_or_answer!(message, reply);
-    api.member.propose(
-        turn,
-        Payload::AuthStatus(request),
-        api.limits.request_bytes_max,
-        reply,
-    );
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
-use kvorum_member::apply::Response;
+use kvorum_member::apply::{ReadView, Response};
 use kvorum_member::check::{self, Route};
 use kvorum_member::spare::SpareTxn;
 use kvorum_mvcc::View;
@@ -15,13 +15,13 @@ use kvorum_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutReque
 use prost::Message;
 use prost::encoding::WireType;
 
-use super::{Api, decode, decode_or_answer, malformed, status};
+use super::{Api, access, decode, decode_or_answer, malformed, status};
 use kvorum_runtime::{Member, requested};
 use kvorum_transport::{
-    Body, Code, Credit, REPLY_BYTES_MAX, ReplySink, RequestStream, Status, StreamSink, Turn,
+    Body, Call, Code, Credit, REPLY_BYTES_MAX, ReplySink, RequestStream, Status, StreamSink, Turn,
 };
 
-pub(super) fn range(api: &Arc<Api>, turn: &mut Turn, message: Bytes, reply: ReplySink) {
+pub(super) fn range(api: &Arc<Api>, turn: &mut Turn, call: Call, message: Bytes, reply: ReplySink) {
     let request: RangeRequest = decode_or_answer!(message, reply);
     if let Err(error) = check::range(&request) {
         return reply.send(Err(status(error)));
@@ -31,7 +31,10 @@ pub(super) fn range(api: &Arc<Api>, turn: &mut Turn, message: Bytes, reply: Repl
     let member = api.member.clone();
     let since = Instant::now();
     let run = move || {
-        let result = member.look(|view| execute(&member, &view.keys, &request));
+        let result = member.look(|view| {
+            authorize_range(&member, &call, view, &request)?;
+            execute(&member, &view.keys, &request)
+        });
         member.range_answered(since);
         result
     };
@@ -48,6 +51,16 @@ pub(super) fn range(api: &Arc<Api>, turn: &mut Turn, message: Bytes, reply: Repl
             Ok(()) => reply.run(run),
             Err(error) => reply.send(Err(status(error))),
         });
+}
+
+fn authorize_range(
+    member: &Member,
+    call: &Call,
+    view: &ReadView,
+    request: &RangeRequest,
+) -> Result<(), Status> {
+    let RangeRequest { key, range_end, .. } = request;
+    access::authorize_read(member, call, view, |it| it.check_read(key, range_end)).map_err(status)
 }
 
 /// Longer lists are encoded while they are sent, so that one that nobody takes costs no copy of it.
@@ -83,35 +96,28 @@ pub(super) fn is_serializable(message: &Bytes) -> bool {
     RangeRequest::decode(message.clone()).is_ok_and(|request| request.serializable)
 }
 
-pub(super) fn put(api: &Arc<Api>, turn: &mut Turn, message: Bytes, reply: ReplySink) {
+pub(super) fn put(api: &Arc<Api>, turn: &mut Turn, call: Call, message: Bytes, reply: ReplySink) {
     let request: PutRequest = decode_or_answer!(message.clone(), reply);
-    match check::put(&request) {
-        Ok(()) => api.member.propose_message(
-            turn,
-            &Payload::Put(request),
-            &message,
-            api.limits.request_bytes_max,
-            reply,
-        ),
-        Err(error) => reply.send(Err(status(error))),
+    if let Err(error) = check::put(&request) {
+        return reply.send(Err(status(error)));
     }
+    let payload = Payload::Put(request);
+    access::propose(api, turn, call, (&payload, Some(&message)), reply);
 }
 
-pub(super) fn delete_range(api: &Arc<Api>, turn: &mut Turn, message: Bytes, reply: ReplySink) {
+pub(super) fn delete_range(
+    api: &Arc<Api>,
+    turn: &mut Turn,
+    call: Call,
+    message: Bytes,
+    reply: ReplySink,
+) {
     let request: DeleteRangeRequest = decode_or_answer!(message.clone(), reply);
-    match check::delete_range(&request) {
-        Ok(()) => {
-            let limit = api.limits.request_bytes_max;
-            api.member.propose_message(
-                turn,
-                &Payload::DeleteRange(request),
-                &message,
-                limit,
-                reply,
-            );
-        }
-        Err(error) => reply.send(Err(status(error))),
+    if let Err(error) = check::delete_range(&request) {
+        return reply.send(Err(status(error)));
     }
+    let payload = Payload::DeleteRange(request);
+    access::propose(api, turn, call, (&payload, Some(&message)), reply);
 }
 
 thread_local! {
@@ -119,7 +125,7 @@ thread_local! {
     static SPARE_TXN: RefCell<SpareTxn> = RefCell::default();
 }
 
-pub(super) fn txn(api: &Arc<Api>, turn: &mut Turn, message: Bytes, reply: ReplySink) {
+pub(super) fn txn(api: &Arc<Api>, turn: &mut Turn, call: Call, message: Bytes, reply: ReplySink) {
     let mut request = SPARE_TXN.with_borrow_mut(SpareTxn::take);
     if let Err(error) = request.merge(message.clone()) {
         return reply.send(Err(malformed(&error)));
@@ -129,9 +135,8 @@ pub(super) fn txn(api: &Arc<Api>, turn: &mut Turn, message: Bytes, reply: ReplyS
     }
     let route = check::txn_route(&request);
     if route == Route::Propose {
-        let (payload, limit) = (Payload::Txn(request), api.limits.request_bytes_max);
-        api.member
-            .propose_message(turn, &payload, &message, limit, reply);
+        let payload = Payload::Txn(request);
+        access::propose(api, turn, call, (&payload, Some(&message)), reply);
         if let Payload::Txn(request) = payload {
             SPARE_TXN.with_borrow_mut(|spare| spare.put_back(request));
         }
@@ -141,7 +146,10 @@ pub(super) fn txn(api: &Arc<Api>, turn: &mut Turn, message: Bytes, reply: ReplyS
     let since = Instant::now();
     let run = move || {
         let started = Instant::now();
-        let result = member.look(|view| kvorum_member::apply::read_txn(&view.keys, &request));
+        let result = member.look(|view| {
+            access::authorize_read(&member, &call, view, |it| it.check_txn(&request, None))?;
+            kvorum_member::apply::read_txn(&view.keys, &request)
+        });
         member.range_executed(started, result.is_ok());
         requested(member.metrics(), "ReadonlyTxn", true, since.elapsed());
         Ok(member.encode(&Response::Txn(result.map_err(status)?)))
@@ -156,11 +164,16 @@ pub(super) fn txn(api: &Arc<Api>, turn: &mut Turn, message: Bytes, reply: ReplyS
         });
 }
 
-pub(super) fn compact(api: &Arc<Api>, turn: &mut Turn, message: Bytes, reply: ReplySink) {
+pub(super) fn compact(
+    api: &Arc<Api>,
+    turn: &mut Turn,
+    call: Call,
+    message: Bytes,
+    reply: ReplySink,
+) {
     let request: CompactionRequest = decode_or_answer!(message, reply);
-    let limit = api.limits.request_bytes_max;
-    api.member
-        .propose(turn, Payload::Compaction(request), limit, reply);
+    let payload = Payload::Compaction(request);
+    access::propose(api, turn, call, (&payload, None), reply);
 }
 
 /// A range sent in chunks, all read at the revision of the first, at the pace of its reader.
@@ -172,16 +185,18 @@ pub(super) struct RangeStream {
 /// What the task that sends and the callbacks of the stream share.
 struct Sending {
     api: Arc<Api>,
+    call: Call,
     replies: StreamSink,
     pages: Mutex<Option<(i64, Pages)>>,
 }
 
 impl RangeStream {
-    pub(super) fn new(api: &Arc<Api>, replies: StreamSink) -> Self {
+    pub(super) fn new(api: &Arc<Api>, call: Call, replies: StreamSink) -> Self {
         let pages = Mutex::new(None);
         Self {
             shared: Arc::new(Sending {
                 api: Arc::clone(api),
+                call,
                 replies,
                 pages,
             }),
@@ -241,9 +256,12 @@ impl Sending {
     }
 
     fn begin(self: &Arc<Self>, request: &RangeRequest) {
-        let view = self.api.member.view();
-        let revision = view.current_revision();
-        match Pages::new(view, request, self.api.limits.request_bytes_max) {
+        let view = self.api.member.read_view();
+        if let Err(denied) = authorize_range(&self.api.member, &self.call, &view, request) {
+            return self.replies.finish(Err(denied));
+        }
+        let revision = view.keys.current_revision();
+        match Pages::new(view.keys, request, self.api.limits.request_bytes_max) {
             Ok(pages) => {
                 *self.lock() = Some((revision, pages));
                 self.send();

@@ -15,11 +15,11 @@ use kvorum_proto::etcdserverpb::{
 };
 use kvorum_proto::ids::LeaseId;
 
-use super::{Api, body, decode, decode_or_answer, status};
+use super::{Api, access, body, decode, decode_or_answer, status};
 use kvorum_runtime::{LeaseAnswer, LeaseStream, LeaseWaiter, leader};
-use kvorum_transport::{Body, Credit, ReplySink, RequestStream, Status, StreamSink, Turn};
+use kvorum_transport::{Body, Call, Credit, ReplySink, RequestStream, Status, StreamSink, Turn};
 
-pub(super) fn grant(api: &Arc<Api>, turn: &mut Turn, message: Bytes, reply: ReplySink) {
+pub(super) fn grant(api: &Arc<Api>, turn: &mut Turn, call: Call, message: Bytes, reply: ReplySink) {
     let mut request: LeaseGrantRequest = decode_or_answer!(message, reply);
     if let Err(error) = check::lease_grant(&mut request, api.limits.election_timeout) {
         return reply.send(Err(status(error)));
@@ -27,29 +27,33 @@ pub(super) fn grant(api: &Arc<Api>, turn: &mut Turn, message: Bytes, reply: Repl
     if request.id == 0 {
         request.id = api.member.next_lease_id().0;
     }
-    api.member.propose(
-        turn,
-        Payload::LeaseGrant(request),
-        api.limits.request_bytes_max,
-        reply,
-    );
+    let payload = Payload::LeaseGrant(request);
+    access::propose(api, turn, call, (&payload, None), reply);
 }
 
-pub(super) fn revoke(api: &Arc<Api>, turn: &mut Turn, message: Bytes, reply: ReplySink) {
+pub(super) fn revoke(
+    api: &Arc<Api>,
+    turn: &mut Turn,
+    call: Call,
+    message: Bytes,
+    reply: ReplySink,
+) {
     let request: LeaseRevokeRequest = decode_or_answer!(message, reply);
-    api.member.propose(
-        turn,
-        Payload::LeaseRevoke(request),
-        api.limits.request_bytes_max,
-        reply,
-    );
+    let payload = Payload::LeaseRevoke(request);
+    access::propose(api, turn, call, (&payload, None), reply);
 }
 
-pub(super) fn time_to_live(api: &Arc<Api>, turn: &mut Turn, message: Bytes, reply: ReplySink) {
+pub(super) fn time_to_live(
+    api: &Arc<Api>,
+    turn: &mut Turn,
+    call: Call,
+    message: Bytes,
+    reply: ReplySink,
+) {
     let request: LeaseTimeToLiveRequest = decode_or_answer!(message, reply);
     let id = LeaseId(request.id);
     if !api.member.is_leader() {
-        return time_to_live_there(api, request, reply);
+        return time_to_live_there(api, call, request, reply);
     }
     let member = api.member.clone();
     let answer = move |ttl: Result<lease::Output, RequestError>, keys: Vec<Bytes>| {
@@ -62,6 +66,7 @@ pub(super) fn time_to_live(api: &Arc<Api>, turn: &mut Turn, message: Bytes, repl
             Ok(_) => return Err(status(RequestError::NotPrimary)),
             Err(error) => return Err(status(error)),
         };
+        access::authorize(&member, &call, |it| it.check_read_each(&keys)).map_err(status)?;
         body(&LeaseTimeToLiveResponse {
             header: Some(member.header(member.view().current_revision())),
             id: id.0,
@@ -74,14 +79,14 @@ pub(super) fn time_to_live(api: &Arc<Api>, turn: &mut Turn, message: Bytes, repl
     let ask = |token, id| Input::TimeToLive { token, id };
     let then = move |ttl| {
         if !request.keys {
-            return reply.send(answer(ttl, Vec::new()));
+            return reply.run(move || answer(ttl, Vec::new()));
         }
         member.inspect(move |core, _| {
             let grant = core.apply().grants().lease(id);
             let keys = grant
                 .map(|grant| grant.keys().cloned().collect())
                 .unwrap_or_default();
-            reply.send(answer(ttl, keys));
+            reply.run(move || answer(ttl, keys));
         });
     };
     let waiter = LeaseWaiter::Other(Box::new(then));
@@ -89,21 +94,34 @@ pub(super) fn time_to_live(api: &Arc<Api>, turn: &mut Turn, message: Bytes, repl
 }
 
 /// Only the leader knows: it is asked by this member, whoever it is by then.
-fn time_to_live_there(api: &Arc<Api>, request: LeaseTimeToLiveRequest, reply: ReplySink) {
+fn time_to_live_there(
+    api: &Arc<Api>,
+    call: Call,
+    request: LeaseTimeToLiveRequest,
+    reply: ReplySink,
+) {
     let member = api.member.clone();
     api.answer_by_task(reply, async move {
         let mut found = leader::time_to_live(&member, request)
             .await
             .map_err(status)?;
+        access::authorize(&member, &call, |it| it.check_read_each(&found.keys)).map_err(status)?;
         found.header = Some(member.header(member.view().current_revision()));
         body(&found)
     });
 }
 
-pub(super) fn leases(api: &Arc<Api>, message: Bytes, reply: ReplySink) {
+pub(super) fn leases(api: &Arc<Api>, call: Call, message: Bytes, reply: ReplySink) {
     let _request: LeaseLeasesRequest = decode_or_answer!(message, reply);
     let member = api.member.clone();
+    let user = access::authorize(&member, &call, |_| Ok(()));
     api.member.inspect(move |core, _| {
+        let store = &core.apply().cluster().auth;
+        let keys = core.apply().grants().iter().flat_map(|(_, it)| it.keys());
+        if let Err(denied) = user.and_then(|it| store.access(it.principal()).check_read_each(keys))
+        {
+            return reply.send(Err(status(denied)));
+        }
         let leases = core.leases().list();
         let header = member.header(core.apply().read_view().keys.current_revision());
         reply.run(move || {
@@ -123,8 +141,17 @@ pub(super) struct KeepAliveStream {
 
 struct Shared {
     api: Arc<Api>,
+    call: Call,
     replies: StreamSink,
     state: Mutex<State>,
+}
+
+/// One request of a keep-alive stream.
+struct Renewal {
+    id: LeaseId,
+    credit: Credit,
+    /// Its position in the stream.
+    number: u64,
 }
 
 #[derive(Default)]
@@ -142,14 +169,14 @@ struct State {
 
 impl State {
     /// The next question and its number. One at a time is passed on to another member that leads.
-    fn next(&mut self, is_leader: bool) -> Option<(LeaseId, Credit, u64)> {
+    fn next(&mut self, is_leader: bool) -> Option<Renewal> {
         if self.failed || !is_leader && !self.asked.is_empty() {
             return None;
         }
         let (id, credit) = self.waiting.pop_front()?;
         let number = self.first + self.asked.len() as u64;
         self.asked.push_back(None);
-        Some((id, credit, number))
+        Some(Renewal { id, credit, number })
     }
 
     /// Keeps an answer until its turn has come.
@@ -170,11 +197,12 @@ impl State {
 }
 
 impl KeepAliveStream {
-    pub(super) fn new(api: &Arc<Api>, replies: StreamSink) -> Self {
+    pub(super) fn new(api: &Arc<Api>, call: Call, replies: StreamSink) -> Self {
         let state = Mutex::default();
         Self {
             shared: Arc::new(Shared {
                 api: Arc::clone(api),
+                call,
                 replies,
                 state,
             }),
@@ -197,15 +225,44 @@ impl Shared {
             let is_over = state.finished && !state.failed && state.asked.is_empty();
             drop(state);
             match next {
-                Some((id, credit, number)) if is_leader => self.ask(turn, id, credit, number),
-                Some((id, credit, number)) => self.pass_on(id, credit, number),
+                Some(renewal) => self.renew_if_allowed(turn, renewal),
                 None if is_over => return self.replies.finish(Ok(())),
                 None => return,
             }
         }
     }
 
-    fn ask(self: &Arc<Self>, turn: &mut Turn, id: LeaseId, credit: Credit, number: u64) {
+    /// Renews a lease if the caller is root or may write all its keys. Only the core thread knows those keys.
+    fn renew_if_allowed(self: &Arc<Self>, turn: &mut Turn, renewal: Renewal) {
+        let member = &self.api.member;
+        let mut is_root = false;
+        let user = access::authorize(member, &self.call, |access| {
+            is_root = access.check_root().is_ok();
+            access.check_identified()
+        });
+        if is_root && user.is_ok() {
+            return self.renew(turn, renewal);
+        }
+        let shared = Arc::clone(self);
+        member.inspect(move |core, _| {
+            let allowed = user.and_then(|user| {
+                let access = core.apply().cluster().auth.access(user.principal());
+                access.check_lease(renewal.id, core.apply().grants())
+            });
+            match allowed {
+                Ok(()) => shared
+                    .api
+                    .member
+                    .in_turn(|turn| shared.renew(turn, renewal)),
+                Err(denied) => shared.answer(renewal.number, Err(denied)),
+            }
+        });
+    }
+
+    fn renew(self: &Arc<Self>, turn: &mut Turn, Renewal { id, credit, number }: Renewal) {
+        if !self.api.member.is_leader() {
+            return self.pass_on(id, credit, number);
+        }
         let ask = |token, id| Input::KeepAlive { token, id };
         let waiter = LeaseWaiter::Stream {
             stream: Arc::clone(self) as Arc<dyn LeaseStream>,
@@ -268,9 +325,7 @@ impl LeaseStream for Shared {
         }
         drop(state);
         // This runs on the core thread or in a task, outside of any connection's turn.
-        let mut turn = Turn::default();
-        self.advance(&mut turn);
-        self.api.member.end_turn(&mut turn);
+        self.api.member.in_turn(|turn| self.advance(turn));
     }
 }
 

@@ -8,6 +8,7 @@ use kvorum_member::apply::RequestError;
 use kvorum_member::backend::storage_version;
 use kvorum_member::check;
 use kvorum_member::cluster;
+use kvorum_proto::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::etcdserverpb::{
@@ -18,20 +19,20 @@ use kvorum_proto::etcdserverpb::{
 use kvorum_proto::ids::MemberId;
 use kvorum_proto::membershippb::DowngradeInfoSetRequest;
 
-use super::{Api, body, decode_or_answer, status as to_status};
+use super::{Api, access, body, decode_or_answer, status as to_status};
 use kvorum_config::version;
 use kvorum_runtime::handover;
-use kvorum_transport::{ReplySink, Turn};
+use kvorum_transport::{Call, ReplySink, Turn};
 
-pub(super) fn alarm(api: &Arc<Api>, turn: &mut Turn, message: Bytes, reply: ReplySink) {
+pub(super) fn alarm(api: &Arc<Api>, turn: &mut Turn, call: Call, message: Bytes, reply: ReplySink) {
     let request: AlarmRequest = decode_or_answer!(message, reply);
+    if request.action != AlarmAction::Get as i32
+        && let Err(denied) = access::authorize(&api.member, &call, |it| it.check_root())
+    {
+        return reply.send(Err(to_status(denied)));
+    }
     match check::alarm(&request) {
-        Ok(()) => api.member.propose(
-            turn,
-            Payload::Alarm(request),
-            api.limits.request_bytes_max,
-            reply,
-        ),
+        Ok(()) => access::propose(api, turn, call, (&Payload::Alarm(request), None), reply),
         Err(error) => reply.send(Err(to_status(error))),
     }
 }

@@ -30,7 +30,8 @@ pub(super) enum Rpc {
     Snapshot,
     MoveLeader,
     Downgrade,
-    AuthStatus,
+    Authenticate,
+    Auth(AuthRpc),
     Lock,
     Unlock,
     Campaign,
@@ -41,12 +42,81 @@ pub(super) enum Rpc {
     HealthCheck,
     HealthList,
     HealthWatch,
-    /// Known to etcd and not here yet; the text says what is missing.
-    Missing(&'static str),
 }
 
-/// What needs users and roles.
-const AUTH: &str = "authentication is not supported by this release";
+/// The methods that manage users and roles.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum AuthRpc {
+    AuthEnable,
+    AuthDisable,
+    AuthStatus,
+    UserAdd,
+    UserGet,
+    UserList,
+    UserDelete,
+    UserChangePassword,
+    UserGrantRole,
+    UserRevokeRole,
+    RoleAdd,
+    RoleGet,
+    RoleList,
+    RoleDelete,
+    RoleGrantPermission,
+    RoleRevokePermission,
+}
+
+/// Who may call a method while authentication is enabled.
+pub(super) enum Callers {
+    Anyone,
+    /// Any caller with a token or certificate. The service may require more.
+    Identified,
+    Root,
+    /// The service decides by the keys or names in the request.
+    ByRequest,
+}
+
+impl Rpc {
+    pub(super) fn callers(self) -> Callers {
+        match self {
+            Self::Authenticate | Self::HealthCheck | Self::HealthList | Self::HealthWatch => {
+                Callers::Anyone
+            }
+            Self::LeaseGrant
+            | Self::LeaseRevoke
+            | Self::LeaseTimeToLive
+            | Self::LeaseLeases
+            | Self::MemberList
+            | Self::Status
+            | Self::Alarm => Callers::Identified,
+            Self::Compact
+            | Self::MemberAdd
+            | Self::MemberRemove
+            | Self::MemberUpdate
+            | Self::MemberPromote
+            | Self::Defragment
+            | Self::Hash
+            | Self::HashKv
+            | Self::Snapshot
+            | Self::MoveLeader
+            | Self::Downgrade => Callers::Root,
+            Self::Range
+            | Self::RangeStream
+            | Self::Put
+            | Self::DeleteRange
+            | Self::Txn
+            | Self::Watch
+            | Self::LeaseKeepAlive
+            | Self::Auth(_)
+            | Self::Lock
+            | Self::Unlock
+            | Self::Campaign
+            | Self::Proclaim
+            | Self::Leader
+            | Self::Observe
+            | Self::Resign => Callers::ByRequest,
+        }
+    }
+}
 
 macro_rules! methods {
     ($($service:literal { $($method:literal $kind:ident $rpc:expr;)* })*) => {
@@ -96,23 +166,23 @@ methods! {
         "Downgrade" Unary Rpc::Downgrade;
     }
     "etcdserverpb.Auth" {
-        "AuthEnable" Unary Rpc::Missing(AUTH);
-        "AuthDisable" Unary Rpc::Missing(AUTH);
-        "AuthStatus" Unary Rpc::AuthStatus;
-        "Authenticate" Unary Rpc::Missing(AUTH);
-        "UserAdd" Unary Rpc::Missing(AUTH);
-        "UserGet" Unary Rpc::Missing(AUTH);
-        "UserList" Unary Rpc::Missing(AUTH);
-        "UserDelete" Unary Rpc::Missing(AUTH);
-        "UserChangePassword" Unary Rpc::Missing(AUTH);
-        "UserGrantRole" Unary Rpc::Missing(AUTH);
-        "UserRevokeRole" Unary Rpc::Missing(AUTH);
-        "RoleAdd" Unary Rpc::Missing(AUTH);
-        "RoleGet" Unary Rpc::Missing(AUTH);
-        "RoleList" Unary Rpc::Missing(AUTH);
-        "RoleDelete" Unary Rpc::Missing(AUTH);
-        "RoleGrantPermission" Unary Rpc::Missing(AUTH);
-        "RoleRevokePermission" Unary Rpc::Missing(AUTH);
+        "AuthEnable" Unary Rpc::Auth(AuthRpc::AuthEnable);
+        "AuthDisable" Unary Rpc::Auth(AuthRpc::AuthDisable);
+        "AuthStatus" Unary Rpc::Auth(AuthRpc::AuthStatus);
+        "Authenticate" Unary Rpc::Authenticate;
+        "UserAdd" Unary Rpc::Auth(AuthRpc::UserAdd);
+        "UserGet" Unary Rpc::Auth(AuthRpc::UserGet);
+        "UserList" Unary Rpc::Auth(AuthRpc::UserList);
+        "UserDelete" Unary Rpc::Auth(AuthRpc::UserDelete);
+        "UserChangePassword" Unary Rpc::Auth(AuthRpc::UserChangePassword);
+        "UserGrantRole" Unary Rpc::Auth(AuthRpc::UserGrantRole);
+        "UserRevokeRole" Unary Rpc::Auth(AuthRpc::UserRevokeRole);
+        "RoleAdd" Unary Rpc::Auth(AuthRpc::RoleAdd);
+        "RoleGet" Unary Rpc::Auth(AuthRpc::RoleGet);
+        "RoleList" Unary Rpc::Auth(AuthRpc::RoleList);
+        "RoleDelete" Unary Rpc::Auth(AuthRpc::RoleDelete);
+        "RoleGrantPermission" Unary Rpc::Auth(AuthRpc::RoleGrantPermission);
+        "RoleRevokePermission" Unary Rpc::Auth(AuthRpc::RoleRevokePermission);
     }
     "v3lockpb.Lock" {
         "Lock" Unary Rpc::Lock;

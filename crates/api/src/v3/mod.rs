@@ -3,7 +3,10 @@
 //! A service decodes and checks a request, hands it to the [`Member`] and encodes what comes back. It decides nothing
 //! that the log decides, and it never waits: answers come through the sinks of the transport.
 
+mod access;
+mod auth;
 mod cluster;
+mod deferred_stream;
 mod health;
 mod kv;
 mod lease;
@@ -19,6 +22,7 @@ use bytes::Bytes;
 use prost::Message;
 use tokio::sync::Semaphore;
 
+use deferred_stream::DeferredStream;
 use kvorum_metrics::{Counter, Metrics};
 use kvorum_runtime::Member;
 use kvorum_runtime::errors::{status, text};
@@ -26,7 +30,7 @@ use kvorum_transport::{
     Body, Call, Code, Credit, Metadata, Method, ReplySink, RequestStream, Service, Status,
     StreamSink, Turn,
 };
-use methods::{METHODS, RPCS, Rpc};
+use methods::{Callers, METHODS, RPCS, Rpc};
 
 /// Limits of the services, from the flags.
 #[derive(Clone, Debug)]
@@ -72,10 +76,10 @@ impl Api {
     }
 }
 
-/// What a stream that does not read requests, or has read its one, is driven by.
-struct Deaf;
+/// The request side of a stream that was refused.
+struct IgnoresRequests;
 
-impl RequestStream for Deaf {
+impl RequestStream for IgnoresRequests {
     fn message(&mut self, _turn: &mut Turn, _message: Bytes, _credit: Credit) {}
     fn finished(&mut self, _turn: &mut Turn) {}
     fn room(&mut self) {}
@@ -101,38 +105,79 @@ impl Service for Services {
         if let Err(refused) = admitted {
             return reply.send(Err(refused));
         }
+        if access::is_token_ahead(&api.member, &call) {
+            return access::after_catching_up(api, reply, |api, turn, reply| {
+                api.answer_unary(turn, call, message, reply);
+            });
+        }
+        api.answer_unary(turn, call, message, reply);
+    }
+
+    fn end_turn(&self, turn: &mut Turn) {
+        self.0.member.end_turn(turn);
+    }
+
+    fn stream(&self, call: Call, replies: StreamSink) -> Box<dyn RequestStream> {
+        let api = &self.0;
+        let admitted = api
+            .admit(&call, "stream")
+            .and_then(|()| api.admit_to_learner(RPCS[call.index], None));
+        if let Err(refused) = admitted {
+            replies.finish(Err(refused));
+            return Box::new(IgnoresRequests);
+        }
+        if access::is_token_ahead(&api.member, &call) {
+            return Box::new(DeferredStream::start(api, call, replies));
+        }
+        api.open_stream(call, replies)
+    }
+}
+
+impl Api {
+    fn answer_unary(
+        self: &Arc<Self>,
+        turn: &mut Turn,
+        call: Call,
+        message: Bytes,
+        reply: ReplySink,
+    ) {
+        if let Err(denied) = self.check_caller(&call) {
+            return reply.send(Err(denied));
+        }
+        let api = self;
+        let session = || recipes::Session::new(api, &call);
         match RPCS[call.index] {
-            Rpc::Range => kv::range(api, turn, message, reply),
-            Rpc::Put => kv::put(api, turn, message, reply),
-            Rpc::DeleteRange => kv::delete_range(api, turn, message, reply),
-            Rpc::Txn => kv::txn(api, turn, message, reply),
-            Rpc::Compact => kv::compact(api, turn, message, reply),
-            Rpc::LeaseGrant => lease::grant(api, turn, message, reply),
-            Rpc::LeaseRevoke => lease::revoke(api, turn, message, reply),
-            Rpc::LeaseTimeToLive => lease::time_to_live(api, turn, message, reply),
-            Rpc::LeaseLeases => lease::leases(api, message, reply),
+            Rpc::Range => kv::range(api, turn, call, message, reply),
+            Rpc::Put => kv::put(api, turn, call, message, reply),
+            Rpc::DeleteRange => kv::delete_range(api, turn, call, message, reply),
+            Rpc::Txn => kv::txn(api, turn, call, message, reply),
+            Rpc::Compact => kv::compact(api, turn, call, message, reply),
+            Rpc::LeaseGrant => lease::grant(api, turn, call, message, reply),
+            Rpc::LeaseRevoke => lease::revoke(api, turn, call, message, reply),
+            Rpc::LeaseTimeToLive => lease::time_to_live(api, turn, call, message, reply),
+            Rpc::LeaseLeases => lease::leases(api, call, message, reply),
             Rpc::MemberAdd => cluster::member_add(api, message, reply),
             Rpc::MemberRemove => cluster::member_remove(api, message, reply),
             Rpc::MemberUpdate => cluster::member_update(api, message, reply),
-            Rpc::MemberPromote => cluster::member_promote(api, message, reply),
+            Rpc::MemberPromote => cluster::member_promote(api, call, message, reply),
             Rpc::MemberList => cluster::member_list(api, turn, message, reply),
-            Rpc::Alarm => maintenance::alarm(api, turn, message, reply),
+            Rpc::Alarm => maintenance::alarm(api, turn, call, message, reply),
             Rpc::Status => maintenance::status(api, message, reply),
             Rpc::Defragment => maintenance::defragment(api, message, reply),
             Rpc::Hash => maintenance::hash(api, message, reply),
             Rpc::HashKv => maintenance::hash_kv(api, message, reply),
             Rpc::MoveLeader => maintenance::move_leader(api, message, reply),
             Rpc::Downgrade => maintenance::downgrade(api, turn, message, reply),
-            Rpc::AuthStatus => cluster::auth_status(api, turn, message, reply),
-            Rpc::Lock => recipes::lock(api, message, reply),
-            Rpc::Unlock => recipes::unlock(api, message, reply),
-            Rpc::Campaign => recipes::campaign(api, message, reply),
-            Rpc::Proclaim => recipes::proclaim(api, message, reply),
-            Rpc::Leader => recipes::leader(api, message, reply),
-            Rpc::Resign => recipes::resign(api, message, reply),
+            Rpc::Authenticate => auth::authenticate(api, message, reply),
+            Rpc::Auth(rpc) => auth::manage(api, rpc, call, message, reply),
+            Rpc::Lock => recipes::lock(session(), message, reply),
+            Rpc::Unlock => recipes::unlock(session(), message, reply),
+            Rpc::Campaign => recipes::campaign(session(), message, reply),
+            Rpc::Proclaim => recipes::proclaim(session(), message, reply),
+            Rpc::Leader => recipes::leader(session(), message, reply),
+            Rpc::Resign => recipes::resign(session(), message, reply),
             Rpc::HealthCheck => health::check(message, reply),
             Rpc::HealthList => health::list(reply),
-            Rpc::Missing(text) => reply.send(Err(Status::new(Code::Unimplemented, text))),
             Rpc::RangeStream
             | Rpc::Watch
             | Rpc::LeaseKeepAlive
@@ -147,40 +192,42 @@ impl Service for Services {
         }
     }
 
-    fn end_turn(&self, turn: &mut Turn) {
-        self.0.member.end_turn(turn);
-    }
-
-    fn stream(&self, call: Call, replies: StreamSink) -> Box<dyn RequestStream> {
-        let api = &self.0;
-        let admitted = api
-            .admit(&call, "stream")
-            .and_then(|()| api.admit_to_learner(RPCS[call.index], None));
-        if let Err(refused) = admitted {
-            replies.finish(Err(refused));
-            return Box::new(Deaf);
+    fn open_stream(self: &Arc<Self>, call: Call, replies: StreamSink) -> Box<dyn RequestStream> {
+        if let Err(denied) = self.check_caller(&call) {
+            replies.finish(Err(denied));
+            return Box::new(IgnoresRequests);
         }
+        let api = self;
         match RPCS[call.index] {
-            Rpc::RangeStream => Box::new(kv::RangeStream::new(api, replies)),
-            Rpc::Watch => Box::new(watch::WatchStream::new(api, &call, replies)),
-            Rpc::LeaseKeepAlive => Box::new(lease::KeepAliveStream::new(api, replies)),
+            Rpc::RangeStream => Box::new(kv::RangeStream::new(api, call, replies)),
+            Rpc::Watch => Box::new(watch::WatchStream::new(api, call, replies)),
+            Rpc::LeaseKeepAlive => Box::new(lease::KeepAliveStream::new(api, call, replies)),
             Rpc::Snapshot => Box::new(snapshot::SnapshotStream::new(api, replies)),
-            Rpc::Observe => Box::new(recipes::Observe::new(api, replies)),
+            Rpc::Observe => Box::new(recipes::Observe::new(
+                recipes::Session::new(api, &call),
+                replies,
+            )),
             Rpc::HealthWatch => Box::new(health::HealthWatch::new(replies)),
-            Rpc::Missing(text) => {
-                replies.finish(Err(Status::new(Code::Unimplemented, text)));
-                Box::new(Deaf)
-            }
             _ => {
                 let text = "a unary method was called as a stream";
                 replies.finish(Err(Status::new(Code::Internal, text)));
-                Box::new(Deaf)
+                Box::new(IgnoresRequests)
             }
         }
     }
-}
 
-impl Api {
+    /// The permission check that depends on the method alone.
+    fn check_caller(&self, call: &Call) -> Result<(), Status> {
+        let checked = match RPCS[call.index].callers() {
+            Callers::Anyone | Callers::ByRequest => return Ok(()),
+            Callers::Identified => {
+                access::authorize(&self.member, call, |it| it.check_identified())
+            }
+            Callers::Root => access::authorize(&self.member, call, |it| it.check_root()),
+        };
+        checked.map(drop).map_err(status)
+    }
+
     /// Checks that hold for every call, whatever it asks for.
     fn admit(&self, call: &Call, kind: &'static str) -> Result<(), Status> {
         let version = match call.metadata.bytes("client-api-version") {

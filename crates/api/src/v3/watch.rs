@@ -7,19 +7,20 @@ use kvorum_mvcc::watch::{Input, StreamId};
 use kvorum_proto::etcdserverpb::WatchRequest;
 use kvorum_proto::etcdserverpb::watch_request::RequestUnion;
 
-use super::{Api, decode, requires_leader};
+use super::{Api, access, decode, requires_leader};
 use kvorum_runtime::Target;
 use kvorum_transport::{Call, Credit, RequestStream, Status, StreamSink, Turn};
 
 /// One watch stream. A client that will send no more still reads: its watchers live on until the call ends.
 pub(super) struct WatchStream {
     api: Arc<Api>,
+    call: Call,
     replies: StreamSink,
     stream: StreamId,
 }
 
 impl WatchStream {
-    pub(super) fn new(api: &Arc<Api>, call: &Call, replies: StreamSink) -> Self {
+    pub(super) fn new(api: &Arc<Api>, call: Call, replies: StreamSink) -> Self {
         let target = Target::Client(replies.clone());
         let stream = api
             .member
@@ -29,6 +30,7 @@ impl WatchStream {
             });
         Self {
             api: Arc::clone(api),
+            call,
             replies,
             stream,
         }
@@ -45,13 +47,11 @@ impl RequestStream for WatchStream {
         let stream = self.stream;
         let input = match union {
             Some(RequestUnion::CreateRequest(request)) => {
-                let view = self.api.member.view();
-                Input::Create {
-                    stream,
-                    request,
-                    view,
-                    denied: None,
-                }
+                let member = &self.api.member;
+                let user = access::authorize(member, &self.call, |_| Ok(()));
+                return member
+                    .watch()
+                    .create(stream, request, member.view(), user, Some(credit));
             }
             Some(RequestUnion::CancelRequest(request)) => Input::Cancel {
                 stream,

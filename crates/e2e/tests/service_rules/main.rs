@@ -7,7 +7,6 @@ mod health;
 mod listeners;
 mod lock;
 mod maintenance;
-mod missing;
 mod range_stream;
 mod stopping;
 mod warnings;

@@ -18,7 +18,7 @@ use crate::quota;
 /// # Errors
 /// `Corrupt` for keys and leases while any member's data are in doubt; `NoSpace` for what would
 /// add data while any member's quota is used up.
-pub(super) fn check(alarms: &Alarms, request: &Payload) -> Result<(), RequestError> {
+pub fn check(alarms: &Alarms, request: &Payload) -> Result<(), RequestError> {
     let touches_data = matches!(
         request,
         Payload::Range(_)

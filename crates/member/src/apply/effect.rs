@@ -5,6 +5,7 @@ use kvorum_proto::ids::{LogIndex, RequestId};
 use kvorum_proto::raftpb;
 
 use super::Response;
+use crate::auth::TokenChange;
 use crate::cluster::Version;
 use crate::consensus::ReadToken;
 use crate::lease;
@@ -15,6 +16,9 @@ use crate::request_error::RequestError;
 /// events and replies that rest on it, [`Effect::Applied`] after all of its entries.
 #[derive(Clone, Debug)]
 pub enum Effect {
+    /// Simple tokens have changed. Precedes the view of its entry, so a token is never checked against a newer view
+    /// than the table of tokens has seen.
+    Tokens(TokenChange),
     /// Readers see this state from now on.
     Published(ReadView),
     /// The changes of one revision, for watchers.

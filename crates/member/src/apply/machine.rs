@@ -16,10 +16,10 @@ use super::compaction::{self, Removal};
 use super::response::Range;
 use super::state::State;
 use super::{
-    ClusterState, Digest, Effect, ReadView, RequestError, Response, alarm, cluster, delete_range,
-    lease, put, txn, v2,
+    ClusterState, Digest, Effect, ReadView, RequestError, Response, alarm, auth, cluster,
+    delete_range, lease, put, txn, v2,
 };
-use crate::auth;
+use crate::auth::{Principal, TokenChange};
 use crate::consensus::ReadToken;
 use crate::lease::Grants;
 use crate::spare::{Spare, SpareTxn};
@@ -63,7 +63,6 @@ pub const MEMBER_BITS: u32 = 16;
 
 /// Why an entry stops the process that holds none of the requests below.
 const UNKNOWN: &str = "the request is unknown to this release";
-const USERS: &str = "the request changes users or roles, which this release does not have";
 
 /// What the entry of a transaction begins with: the key of field 6 of `InternalRaftRequest`, which has a length.
 const TXN_KEY: u8 = 6 << 3 | 2;
@@ -233,6 +232,11 @@ impl Apply {
             self.stop(format!("a snapshot at {new} must not follow entry {old}"));
             return;
         }
+        // The skipped entries may have changed a password.
+        if new.cluster().auth.status() != self.cluster().auth.status() {
+            self.effects
+                .push_back(Effect::Tokens(TokenChange::RevokeAll));
+        }
         let counts = self.state.store.counts();
         self.state = new.state;
         self.state.store.count_on(counts);
@@ -306,7 +310,11 @@ impl Apply {
                 } else {
                     request.id
                 });
-                (id, Some(self.request(id, request.payload, effects)))
+                let principal = Principal::from_header(request.header.as_ref());
+                (
+                    id,
+                    Some(self.request(id, principal, request.payload, effects)),
+                )
             }
             Ok(EntryType::EntryConfChange) => {
                 let change = raftpb::ConfChange::decode(data)
@@ -351,11 +359,14 @@ impl Apply {
     fn request(
         &mut self,
         id: RequestId,
+        principal: Principal<'_>,
         payload: Option<Payload>,
         effects: &mut Vec<Effect>,
     ) -> Result<Response, Refused> {
         let payload = payload.ok_or_else(|| Refused::broken(&UNKNOWN))?;
         alarm::check(&self.state.cluster().alarms, &payload)?;
+        let access = self.state.cluster().auth.access(principal);
+        access.check_request(&payload, Some(&self.state.grants))?;
         let waits = self.local.waits_for(id);
         let state = &mut self.state;
         match payload {
@@ -378,21 +389,14 @@ impl Apply {
             Payload::Alarm(request) => Ok(alarm::execute(state, &request, effects)),
             Payload::AuthStatus(_) => Ok(Response::AuthStatus {
                 revision: state.store.current_revision(),
-                status: state.cluster().auth,
+                status: state.cluster().auth.status(),
             }),
             Payload::ClusterMemberAttrSet(request) => cluster::publish(state, request, effects),
             Payload::ClusterVersionSet(request) => cluster::set_version(state, &request, effects),
             Payload::DowngradeInfoSet(request) => Ok(cluster::set_downgrade(state, request)),
             Payload::DowngradeVersionTest(_) => Ok(cluster::done(state)),
-            // Official members log questions about users, too. They change nothing.
-            Payload::AuthUserGet(_)
-            | Payload::AuthUserList(_)
-            | Payload::AuthRoleGet(_)
-            | Payload::AuthRoleList(_)
-            | Payload::Authenticate(_) => Ok(cluster::done(state)),
             Payload::V2(request) => v2::execute(state, request, effects),
-            payload if auth::is_change(&payload) => Err(Refused::broken(&USERS)),
-            _ => Err(Refused::broken(&UNKNOWN)),
+            payload => auth::execute(state, payload, &mut self.effects),
         }
     }
 

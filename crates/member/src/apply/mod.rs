@@ -9,7 +9,7 @@
 //! # A request
 //!
 //! ```text
-//! entry ─► decode ─► alarms ─► checks against the state ─► writes ─► events, reply
+//! entry ─► decode ─► alarms ─► permissions ─► checks against the state ─► writes ─► events, reply
 //! ```
 //!
 //! Everything that can refuse a request is checked before it writes anything: there is no undo.
@@ -25,6 +25,7 @@
 //! * a reply leaves after the view that it rests on
 
 mod alarm;
+mod auth;
 mod checkpoint;
 mod cluster;
 mod compaction;
@@ -45,10 +46,11 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
+pub use alarm::check as check_alarms;
 pub use digest::Digest;
 pub use effect::Effect;
 pub use machine::{Apply, Input, Local, MEMBER_BITS};
-pub use response::{DeleteRange, Operation, Put, Range, Response, Txn};
+pub use response::{AuthAnswer, DeleteRange, Operation, Put, Range, Response, Txn};
 pub use txn::read as read_txn;
 
 pub use crate::read_view::{ClusterState, ReadView};

@@ -9,10 +9,11 @@
 //!
 //! Source: etcd v3.7.1 server/etcdserver/txn/txn.go (newTxnResp), api/v3rpc/header.go.
 
-use bytes::BufMut;
+use bytes::{BufMut, Bytes};
 use kvorum_mvcc::{Few, RangeReply, Record};
+use kvorum_proto::authpb::Permission;
 use kvorum_proto::etcdserverpb::{AlarmMember, Member, ResponseHeader};
-use kvorum_proto::ids::LeaseId;
+use kvorum_proto::ids::{LeaseId, LogIndex};
 use prost::Message as _;
 
 use super::wire::{self, Length, Out};
@@ -55,12 +56,19 @@ pub enum Response {
         /// The alarms listed or changed.
         alarms: Vec<AlarmMember>,
     },
-    /// To the question whether users are asked for.
+    /// To the question whether authentication is enabled.
     AuthStatus {
         /// The store's revision.
         revision: i64,
         /// The answer.
         status: auth::Status,
+    },
+    /// To the other requests about users and roles.
+    Auth {
+        /// The store's revision.
+        revision: i64,
+        /// The answer.
+        answer: AuthAnswer,
     },
     /// To the addition of a member.
     MemberAdd {
@@ -77,6 +85,19 @@ pub enum Response {
         /// The store's revision.
         revision: i64,
     },
+}
+
+/// The answer to a request about users or roles.
+#[derive(Clone, Debug, PartialEq)]
+pub enum AuthAnswer {
+    /// The change was made.
+    Changed,
+    /// Names of users or roles.
+    Names(Vec<Bytes>),
+    /// The permissions of a role.
+    Permissions(Vec<Permission>),
+    /// The entry at this index has registered the token.
+    LoggedIn(LogIndex),
 }
 
 /// The answer to a range.
@@ -148,6 +169,7 @@ impl Response {
             | Self::LeaseRevoke { revision }
             | Self::Alarm { revision, .. }
             | Self::AuthStatus { revision, .. }
+            | Self::Auth { revision, .. }
             | Self::Done { revision } => *revision,
             Self::MemberAdd { .. } | Self::Members(_) => 0,
         }
@@ -196,12 +218,27 @@ impl Response {
                 out.number(2, i64::from(status.enabled));
                 out.number(3, status.revision as i64);
             }
+            Self::Auth { answer, .. } => answer.write(out),
             Self::MemberAdd { member, members } => {
                 out.bytes(2, &member.encode_to_vec());
                 write_members(3, members, out);
             }
             Self::Members(members) => write_members(2, members, out),
             _ => {}
+        }
+    }
+}
+
+impl AuthAnswer {
+    fn write(&self, out: &mut dyn Out) {
+        match self {
+            Self::Names(names) => names.iter().for_each(|name| out.bytes(2, name)),
+            Self::Permissions(permissions) => {
+                for permission in permissions {
+                    out.bytes(2, &permission.encode_to_vec());
+                }
+            }
+            Self::Changed | Self::LoggedIn(_) => {}
         }
     }
 }

@@ -10,6 +10,8 @@
 //!
 //! [`bolt`]: kvorum_storage::bolt
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use kvorum_mvcc::{NEVER_COMPACTED, REVISION_FIRST, Revision};
 use kvorum_proto::etcdserverpb::AlarmMember;
@@ -171,16 +173,8 @@ impl Imported {
                 self.cluster.roster.apply(MemberChange::Remove(id));
                 Ok(())
             }
-            schema::AUTH_USERS => {
-                let kept = &mut self.cluster.auth_kept;
-                kept.users.insert(shared(key), shared(value));
-                Ok(())
-            }
-            schema::AUTH_ROLES => {
-                let kept = &mut self.cluster.auth_kept;
-                kept.roles.insert(shared(key), shared(value));
-                Ok(())
-            }
+            schema::AUTH_USERS => Ok(self.auth_store().import_user(shared(key), value)?),
+            schema::AUTH_ROLES => Ok(self.auth_store().import_role(shared(key), value)?),
             _ => Ok(()),
         }
     }
@@ -225,8 +219,12 @@ impl Imported {
         Ok(())
     }
 
+    fn auth_store(&mut self) -> &mut auth::AuthStore {
+        Arc::make_mut(&mut self.cluster.auth)
+    }
+
     fn auth(&mut self, key: &[u8], value: &[u8]) -> Result<(), PairDamage> {
-        let auth::Status { enabled, revision } = &mut self.cluster.auth;
+        let auth::Status { enabled, revision } = &mut self.auth_store().status;
         match key {
             schema::auth::ENABLED => *enabled = value == schema::auth::ON,
             schema::auth::REVISION => *revision = schema::decode_number(value)?,

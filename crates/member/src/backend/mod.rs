@@ -13,7 +13,7 @@
 //! | `key` | every record that exists: history above the compacted revision, and what it kept |
 //! | `lease` | the grants, with the rest of a lifetime where one was written down |
 //! | `members`, `members_removed`, `cluster`, `alarm`, `auth` | [`ClusterState`] |
-//! | `authRoles`, `authUsers` | what came in from an official server, unread |
+//! | `authRoles`, `authUsers` | [`AuthStore`](crate::auth::AuthStore) |
 //! | `meta` | the applied entry, its term, the voters, the compacted revision, the version |
 //!
 //! A file needs two walks over the same state: [`Sizing`] learns where the pages end, and so how
@@ -36,8 +36,6 @@ pub mod import;
 #[cfg(test)]
 mod tests;
 pub(crate) mod v2_store;
-
-use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kvorum_mvcc::{Stored, View};
@@ -246,11 +244,11 @@ impl Backend {
     }
 
     fn before_keys(&self) -> impl Iterator<Item = Item> + Send {
-        let auth = &self.view.cluster.auth_kept;
+        let auth = &self.view.cluster.auth;
         bucket(schema::ALARM, self.alarms())
             .chain(bucket(schema::AUTH, self.auth()))
-            .chain(bucket(schema::AUTH_ROLES, kept(&auth.roles)))
-            .chain(bucket(schema::AUTH_USERS, kept(&auth.users)))
+            .chain(bucket(schema::AUTH_ROLES, sorted(auth.export_roles())))
+            .chain(bucket(schema::AUTH_USERS, sorted(auth.export_users())))
             .chain(bucket(schema::CLUSTER, self.cluster()))
     }
 
@@ -270,7 +268,7 @@ impl Backend {
     ///
     /// Source: etcd v3.7.1, `server/auth/store.go` (`NewAuthStore`).
     fn auth(&self) -> Vec<Item> {
-        let status = self.view.cluster.auth;
+        let status = self.view.cluster.auth.status();
         let enabled = status
             .enabled
             .then(|| (schema::auth::ENABLED.to_vec(), schema::auth::ON.to_vec()));
@@ -432,13 +430,6 @@ fn lease(lease: &leasepb::Lease) -> Item {
         key: schema::lease_key(LeaseId(lease.id)).to_vec(),
         value: lease.encode_to_vec().into(),
     }
-}
-
-fn kept(pairs: &BTreeMap<Bytes, Bytes>) -> impl Iterator<Item = Item> {
-    pairs.iter().map(|(key, value)| Item::Pair {
-        key: key.to_vec(),
-        value: value.clone(),
-    })
 }
 
 fn bucket(

@@ -15,7 +15,7 @@
 use kvorum_mvcc::{EventBatch, View, watch};
 use kvorum_proto::etcdserverpb::{
     InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest,
-    RequestHeader, internal_raft_request::Payload,
+    internal_raft_request::Payload,
 };
 use kvorum_proto::ids::{LeaseId, LogIndex, MemberId, RequestId, Term};
 use kvorum_proto::{raftpb, walpb};
@@ -24,6 +24,7 @@ use prost::Message as _;
 
 use super::Output;
 use crate::apply::{self, Effect, RequestError};
+use crate::auth::{Principal, TokenChange};
 use crate::consensus::{self, Leadership, ReadToken, Refusal, SnapshotNumber, WrongDisk};
 use crate::lease;
 
@@ -164,6 +165,8 @@ impl Router {
             Effect::Reply { .. } | Effect::Accepted { .. } | Effect::Events(_) if replayed => {
                 return None;
             }
+            // The log does not say whether these tokens have expired since.
+            Effect::Tokens(TokenChange::Issue { .. }) if replayed => return None,
             Effect::Accepted { id } => Delivery::Outside(Output::Accepted { id }),
             Effect::Reply { id, result } => Delivery::Outside(Output::Reply { id, result }),
             Effect::Events(batch) => self.route_events(vec![batch]),
@@ -182,6 +185,7 @@ impl Router {
             }),
             Effect::Stop(reason) => Delivery::Outside(Output::Stop { reason }),
             notice @ (Effect::RosterChanged
+            | Effect::Tokens(_)
             | Effect::AlarmsChanged
             | Effect::ClusterVersionChanged(_)
             | Effect::Checkpointed(_)
@@ -233,7 +237,7 @@ pub(crate) fn round_of(token: ReadToken) -> lease::Round {
 /// leads: the machine that wants it asks again.
 fn intent(payload: Payload) -> Delivery {
     let request = InternalRaftRequest {
-        header: Some(RequestHeader::default()),
+        header: Some(Principal::SERVER.to_header(RequestId(0))),
         payload: Some(payload),
         ..Default::default()
     };

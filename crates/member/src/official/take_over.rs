@@ -3,14 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use kvorum_mvcc::{Revision, Store};
-use kvorum_proto::etcdserverpb::InternalRaftRequest;
 use kvorum_proto::ids::{LogIndex, Term};
-use kvorum_proto::raftpb::{Entry, EntryType};
+use kvorum_proto::raftpb::Entry;
 use kvorum_storage::bolt::Reader;
 use kvorum_storage::checkpoint::{Directory, FORMAT_NAME, format_mark};
 use kvorum_storage::vfs::{OpenMode, Vfs};
 use kvorum_storage::wal::Recovered;
-use prost::Message as _;
 
 use super::fill::Files;
 use super::give_back::NEW_SNAP;
@@ -19,7 +17,6 @@ use super::{
     rename, snap, space, sync_directory, write_file,
 };
 use crate::apply::{Apply, Effect, Input, Local};
-use crate::auth;
 use crate::backend::import::{Changes, ImportError, Imported};
 use crate::backend::v2_store;
 use crate::cluster::{Roster, SERVER_VERSION, Version};
@@ -62,8 +59,6 @@ pub struct TakenOver {
     pub changes: u64,
     /// The store revision now.
     pub revision: i64,
-    /// Users and roles, which are kept and not served.
-    pub users: usize,
     /// Where the official files are kept.
     pub kept: PathBuf,
 }
@@ -118,10 +113,6 @@ pub fn take_over<V: Vfs>(
     database.imported.term = database.check(recovered)?;
     database.check_v2_state(vfs, member, recovered)?;
     let entries = behind(recovered, database.imported.applied);
-    if let Some(entry) = entries.iter().find(|entry| changes_users(entry)) {
-        let (file, index) = (database.path, LogIndex(entry.index()));
-        return Err(OfficialError::Users { file, index });
-    }
     let entries_bytes = entries.iter().map(|entry| entry.data().len() as u64).sum();
     space::check_for_state(vfs, member, &database.path, &database.reader, entries_bytes)?;
     let kept = member.join(free_name(vfs, member, KEPT)?);
@@ -152,8 +143,6 @@ fn make_state<V: Vfs>(
     let (store, changes) = fill(&database, &mut files, 0)?;
     let file = database.path;
     let applied = database.imported.applied;
-    let users = database.imported.cluster.auth_kept.users.len()
-        + database.imported.cluster.auth_kept.roles.len();
     let version = database.version;
     let mut apply = Apply::restore(local, database.imported, store, Vec::new());
     let replayed = entries.len() as u64;
@@ -169,7 +158,6 @@ fn make_state<V: Vfs>(
         replayed,
         changes,
         revision: apply.read_view().keys.current_revision(),
-        users,
         kept: PathBuf::new(),
     })
 }
@@ -267,9 +255,6 @@ impl<F: kvorum_storage::vfs::VfsFile> Database<F> {
     /// before 3.5 do not tell.
     fn check(&self, recovered: &Recovered) -> Result<Term, OfficialError> {
         let file = || self.path.clone();
-        if self.imported.cluster.auth.enabled {
-            return Err(OfficialError::Authentication { file: file() });
-        }
         for version in [self.version, self.imported.cluster.version] {
             let newer = version.filter(|found| found.of_cluster() > SERVER_VERSION.of_cluster());
             if let Some(version) = newer {
@@ -399,15 +384,6 @@ fn behind(recovered: &Recovered, applied: LogIndex) -> Vec<Entry> {
         .filter(|entry| (applied.0 + 1..=commit).contains(&entry.index()))
         .cloned()
         .collect()
-}
-
-/// Whether an entry is a request that the database must have seen, as nobody here can carry it out.
-fn changes_users(entry: &Entry) -> bool {
-    let is_request = entry.r#type() == EntryType::EntryNormal;
-    // What does not decode is refused where it is applied.
-    let request = InternalRaftRequest::decode(entry.data()).ok();
-    let payload = request.and_then(|request| request.payload);
-    is_request && payload.is_some_and(|payload| auth::is_change(&payload))
 }
 
 fn replay<V: Vfs>(

@@ -268,10 +268,33 @@ impl WatchHub {
         let Some(watcher) = self.streams[slot].watchers.get(&watch_id).copied() else {
             return;
         };
+        self.cancel_watcher(watcher, String::new());
+    }
+
+    /// Cancels the watchers of a stream for whose keys `denial` returns a reason.
+    pub fn cancel_denied(
+        &mut self,
+        stream: StreamId,
+        denial: impl Fn(&Interval) -> Option<String>,
+    ) {
+        let Some(slot) = self.names.get(&stream).copied() else {
+            return;
+        };
+        let watchers: Vec<_> = self.streams[slot].watchers.values().copied().collect();
+        for watcher in watchers {
+            if let Some(reason) = denial(&self.targets[self.watchers[watcher].target].interval) {
+                self.cancel_watcher(watcher, reason);
+            }
+        }
+    }
+
+    fn cancel_watcher(&mut self, watcher: Slot<Watcher>, reason: String) {
+        let Watcher { stream, id, .. } = self.watchers[watcher];
         self.remove_watcher(watcher);
-        let mut answer = self.head(self.view.current_revision(), watch_id);
+        let mut answer = self.head(self.view.current_revision(), id);
         answer.canceled = true;
-        self.send(slot, MessageKind::Control, &answer, None);
+        answer.cancel_reason = reason;
+        self.send(stream, MessageKind::Control, &answer, None);
     }
 
     /// Forgets a watcher.

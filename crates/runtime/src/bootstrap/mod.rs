@@ -74,14 +74,6 @@ pub enum StartError {
         /// The data directory.
         directory: String,
     },
-    /// Users are asked for in the state that is there.
-    #[error(
-        "authentication is on in {directory}, and this release has none: it would serve everything to everybody"
-    )]
-    Authentication {
-        /// The data directory.
-        directory: String,
-    },
     /// The state on disk cannot be taken up.
     #[error(transparent)]
     State(#[from] OpenError),
@@ -251,10 +243,6 @@ fn restart(
         mut recovered,
         ..
     } = state;
-    if apply.cluster().auth.enabled {
-        let directory = config.data_dir.display().to_string();
-        return Err(StartError::Authentication { directory });
-    }
     let identity = Identity {
         cluster,
         member: node,
@@ -368,12 +356,6 @@ fn take_over(
                 kept = %taken.kept.display(),
                 "took over the data directory of an official etcd server"
             );
-            if taken.users > 0 {
-                warn!(
-                    users_and_roles = taken.users,
-                    "users and roles are kept and not served: this release has no authentication"
-                );
-            }
         }
         Taking::Aside(kept) => info!(
             kept = %kept.display(),

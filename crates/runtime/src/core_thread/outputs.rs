@@ -107,13 +107,15 @@ impl CoreThread {
         elapsed: Duration,
     ) {
         let applied = started + elapsed;
+        let proposed = self.waiters.take(id);
+        let kind = proposed.as_ref().map_or("unknown", |it| it.kind);
         self.times
-            .applied(self.published.metrics(), &result, elapsed);
+            .applied(self.published.metrics(), kind, &result, elapsed);
         let Some(Proposed {
             waiter,
             kind,
             since,
-        }) = self.waiters.take(id)
+        }) = proposed
         else {
             return;
         };
@@ -168,6 +170,7 @@ impl CoreThread {
     fn notice(&mut self, effect: &Effect) {
         measure::notice(self.published.metrics(), effect);
         match effect {
+            Effect::Tokens(change) => self.published.authenticator().update_tokens(change),
             Effect::RosterChanged => self.roster_changed = true,
             Effect::CompactionFinished { revision, hash, .. } => {
                 if let Some(since) = self.compacting_since.take() {

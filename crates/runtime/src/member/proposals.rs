@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use kvorum_member::apply::{RequestError, Response};
+use kvorum_member::auth::Principal;
 use kvorum_member::check;
 use kvorum_member::cluster::Change;
 use kvorum_member::core;
@@ -22,35 +23,49 @@ use crate::turn::commands_of;
 use crate::waiters::{Proposed, Waiter};
 
 impl Member {
-    /// Proposes a request at the end of `turn`; the response is encoded into `reply`. `bytes_max` limits the size of the
-    /// whole proposal.
-    pub fn propose(&self, turn: &mut Turn, payload: Payload, bytes_max: usize, reply: ReplySink) {
-        let waiter = Waiter::Client(reply);
-        self.add_proposal(commands_of(turn), Asked::Made(payload), bytes_max, waiter);
-    }
-
-    /// Like [`propose`](Self::propose), for a request that a client sent as these bytes.
-    pub fn propose_message(
+    /// Proposes a client's request at the end of `turn`; the response is encoded into `reply`. `message` has the
+    /// client's bytes if they can go into the log unchanged. `bytes_max` limits the size of the whole proposal.
+    pub fn propose(
         &self,
         turn: &mut Turn,
-        payload: &Payload,
-        message: &Bytes,
+        principal: Principal<'_>,
+        (payload, message): (&Payload, Option<&Bytes>),
         bytes_max: usize,
         reply: ReplySink,
     ) {
-        let asked = Asked::Sent(payload, message);
-        self.add_proposal(commands_of(turn), asked, bytes_max, Waiter::Client(reply));
+        let asked = match message {
+            Some(message) => Asked::Sent(payload, message),
+            None => Asked::Made(payload.clone()),
+        };
+        let waiter = Waiter::Client(reply);
+        self.add_proposal(commands_of(turn), principal, asked, bytes_max, waiter);
     }
 
-    /// Proposes a request on behalf of the server itself, now.
+    /// Proposes a request in the name of `principal` at once. The future yields its result and may be dropped.
+    pub fn propose_as(
+        &self,
+        principal: Principal<'_>,
+        payload: Payload,
+    ) -> impl Future<Output = Result<Response, RequestError>> + use<> {
+        let (sender, receiver) = oneshot::channel();
+        let then = move |outcome| _ = sender.send(outcome);
+        self.propose_now(principal, payload, Waiter::Inside(Box::new(then)));
+        async move { receiver.await.unwrap_or(Err(RequestError::Stopped)) }
+    }
+
+    /// Proposes, at once, a request of the server that needs no permission.
     pub fn propose_inside(
         &self,
         payload: Payload,
         then: impl FnOnce(Result<Response, RequestError>) + Send + 'static,
     ) {
         let waiter = Waiter::Inside(Box::new(then));
-        let mut commands = Vec::new();
-        self.add_proposal(&mut commands, Asked::Made(payload), usize::MAX, waiter);
+        self.propose_now(Principal::ANONYMOUS, payload, waiter);
+    }
+
+    fn propose_now(&self, principal: Principal<'_>, payload: Payload, waiter: Waiter) {
+        let (mut commands, asked) = (Vec::new(), Asked::Made(payload));
+        self.add_proposal(&mut commands, principal, asked, usize::MAX, waiter);
         for command in commands {
             self.0.queue.send(command);
         }
@@ -61,6 +76,7 @@ impl Member {
     fn add_proposal(
         &self,
         commands: &mut Vec<Command>,
+        principal: Principal<'_>,
         asked: Asked<'_>,
         bytes_max: usize,
         waiter: Waiter,
@@ -75,11 +91,12 @@ impl Member {
             commands.extend(self.no_space_alarm());
             return waiter.refuse(full);
         }
-        commands.extend(self.proposal_beyond_quota(asked, bytes_max, waiter));
+        commands.extend(self.proposal_beyond_quota(principal, asked, bytes_max, waiter));
     }
 
     fn proposal_beyond_quota(
         &self,
+        principal: Principal<'_>,
         asked: Asked<'_>,
         bytes_max: usize,
         waiter: Waiter,
@@ -90,7 +107,7 @@ impl Member {
             since: Instant::now(),
         };
         let id = self.0.request_ids.next();
-        let data = asked.entry(id);
+        let data = asked.entry(principal.to_header(id));
         match check::proposal(data.len(), bytes_max) {
             Ok(()) => Some(Command::Propose { id, data, proposed }),
             Err(error) => {
@@ -127,7 +144,8 @@ impl Member {
         }
         let alarm = quota::alarm(self.identity().member);
         let waiter = Waiter::Inside(Box::new(|_| {}));
-        self.proposal_beyond_quota(Asked::Made(Payload::Alarm(alarm)), usize::MAX, waiter)
+        let asked = Asked::Made(Payload::Alarm(alarm));
+        self.proposal_beyond_quota(Principal::ANONYMOUS, asked, usize::MAX, waiter)
     }
 
     /// Proposes a membership change and waits for the list of members after it.

@@ -24,9 +24,7 @@ impl Member {
 
     /// Like [`read_index`](Self::read_index), outside of a connection's turn.
     pub fn read_index_now(&self, then: impl FnOnce(Result<(), RequestError>) + Send + 'static) {
-        let mut turn = Turn::default();
-        self.read_index(&mut turn, then);
-        self.end_turn(&mut turn);
+        self.in_turn(|turn| self.read_index(turn, then));
     }
 
     /// Waits until reading the newest view is linearizable.

@@ -42,18 +42,27 @@ async fn ask(
     body: Vec<u8>,
     limit: Duration,
 ) -> io::Result<Answer> {
+    let mut headers = Vec::new();
+    if !body.is_empty() {
+        headers.push(("Content-Type", "application/protobuf".to_owned()));
+    }
+    let request = OutgoingRequest {
+        method,
+        path,
+        headers,
+        body: AnswerBody::Whole(body.into()),
+    };
+    send(dialer, url, request, limit).await
+}
+
+async fn send(
+    dialer: &Dialer,
+    url: &str,
+    request: OutgoingRequest,
+    limit: Duration,
+) -> io::Result<Answer> {
     let asked = async {
         let mut connection = dialer.dial(url, limit.min(DIAL_TIMEOUT)).await?;
-        let mut headers = Vec::new();
-        if !body.is_empty() {
-            headers.push(("Content-Type", "application/protobuf".to_owned()));
-        }
-        let request = OutgoingRequest {
-            method,
-            path,
-            headers,
-            body: AnswerBody::Whole(body.into()),
-        };
         let response = connection.send(request).await?;
         let (status, cluster) = (response.status, cluster_of(&response));
         let founding_revision = response.header(FOUNDING_REVISION);
@@ -227,12 +236,17 @@ pub(crate) async fn promote(
     dialer: &Dialer,
     url: &str,
     id: MemberId,
+    token: Option<&[u8]>,
     limit: Duration,
 ) -> Option<Result<Vec<Member>, RequestError>> {
-    let path = format!("/members/promote/{}", id.0);
-    let answer = ask(dialer, url, "POST", path, Vec::new(), limit)
-        .await
-        .ok()?;
+    let token = token.map(|token| ("Authorization", String::from_utf8_lossy(token).into()));
+    let request = OutgoingRequest {
+        method: "POST",
+        path: format!("/members/promote/{}", id.0),
+        headers: token.into_iter().collect(),
+        body: AnswerBody::Whole(Bytes::new()),
+    };
+    let answer = send(dialer, url, request, limit).await.ok()?;
     let text = String::from_utf8_lossy(&answer.body);
     match answer.status {
         200 => serde_json::from_slice(&answer.body).ok().map(Ok),

@@ -40,6 +40,9 @@ impl World {
                 Some(known) if *known == entry => continue,
                 Some(known) => format!("member {place} applied {entry:?}, others {known:?}"),
                 None if place_in_log == self.agreed.entries.len() => {
+                    if self.mix.has_users {
+                        self.users.rights.follow(&entry);
+                    }
                     self.agreed.entries.push(entry);
                     continue;
                 }

@@ -179,6 +179,7 @@ impl World {
     }
 
     fn replied(&mut self, place: Place, id: RequestId, result: Result<Response, RequestError>) {
+        self.judge_write_access(id, &result);
         let Some(process) = &mut self.nodes[place].process else {
             return;
         };
@@ -190,7 +191,7 @@ impl World {
             Some(Waiter::Client(operation)) => self.reply(operation, result),
             Some(Waiter::Operator(change)) => self.operator_hears(change, result),
             Some(Waiter::Alarm(counted)) if result.is_ok() => self.struck(counted),
-            Some(Waiter::Alarm(_)) => {}
+            Some(Waiter::Alarm(_) | Waiter::Administrator) => {}
             None => self.violated("one answer for each request", format!("{id}: {result:?}")),
         }
     }
@@ -209,7 +210,7 @@ impl World {
                 Waiter::Operator(change) => {
                     self.operator_hears(change, Err(RequestError::Timeout));
                 }
-                Waiter::Alarm(_) => {}
+                Waiter::Alarm(_) | Waiter::Administrator => {}
             }
         }
     }
@@ -237,6 +238,7 @@ impl World {
         let history = view.keys.history(from, everything);
         process.view = view;
         self.agree(place, applied.0, applied.1);
+        self.judge_auth_status(place);
         match history {
             Ok(history) => {
                 for batch in &history.batches {
@@ -252,6 +254,7 @@ impl World {
 
     /// Writes down what a revision changed, or holds it against what it was before a restart.
     fn record(&mut self, revision: i64, changes: Vec<Change>) {
+        self.judge_published_values(&changes);
         match self.history.published.get(&revision) {
             // Of a compacted revision only the newest records are left.
             Some((_, before)) if !changes.iter().all(|change| before.contains(change)) => {

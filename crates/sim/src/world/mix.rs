@@ -33,6 +33,8 @@ pub struct Mix {
     pub members: u32,
     /// Whether an operator adds, promotes, removes and replaces members and moves the lead.
     pub operates: bool,
+    /// Whether clients are users whose permissions keep changing.
+    pub has_users: bool,
     /// Entries between two trims of the log in memory, and entries kept for slow followers.
     pub snapshot_count: u64,
     /// See `snapshot_count`.
@@ -203,6 +205,7 @@ impl Mix {
             weather,
             members,
             operates: members > 1 && (random.chance(2, 3) || is_membership) && !cut.operator,
+            has_users: random.split("users").chance(1, 6),
             snapshot_count: *random.pick(snapshot_counts),
             catch_up_entries: *random.pick(catch_ups),
             catch_up_bytes_max: *random.split("catch up").pick(&[
@@ -247,6 +250,7 @@ impl Mix {
             weather: Weather::Quiet,
             members: 1,
             operates: false,
+            has_users: false,
             snapshot_count: 10_000,
             catch_up_entries: 5_000,
             catch_up_bytes_max: CATCH_UP_BYTES_MAX,

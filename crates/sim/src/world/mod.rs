@@ -24,8 +24,10 @@ mod operator;
 mod process;
 mod quota;
 mod rest;
+mod rights;
 mod traffic;
 mod transfer;
+mod users;
 mod watcher;
 mod wire;
 
@@ -57,6 +59,7 @@ use process::{DiskDone, OperationId, Process};
 pub use process::{LOG_DIRECTORY, STATE_DIRECTORY};
 use quota::Cleaning;
 use transfer::{Transfer, TransferId};
+use users::Users;
 use watcher::WatchClient;
 
 /// How often something happened, by its name.
@@ -83,6 +86,7 @@ pub struct World {
     transfers_begun: TransferId,
     agreed: Agreed,
     operator: Operator,
+    users: Users,
     disturbances: u64,
     boots: u64,
     streams: u64,
@@ -202,6 +206,8 @@ enum Event {
     },
     /// The operator does something.
     Operate,
+    /// An administrator changes users or permissions.
+    Administer,
     /// Somebody makes room in the store.
     Clean,
     /// A member loses its power.
@@ -327,6 +333,7 @@ impl World {
             transfers_begun: 0,
             agreed: Agreed::default(),
             operator: Operator::default(),
+            users: Users::new(root.split("users")),
             disturbances: 0,
             boots: 0,
             streams: 0,
@@ -453,6 +460,9 @@ impl World {
         }
         if self.mix.operates {
             self.plan_operation();
+        }
+        if self.mix.has_users {
+            self.plan(Duration::ZERO, Event::Administer);
         }
         self.plan_drill();
         if self.mix.quota_bytes.is_some() {
@@ -619,6 +629,7 @@ impl World {
                 });
             }
             Event::Operate => self.operate(),
+            Event::Administer => self.administer(),
             Event::Clean => self.clean(),
             Event::LosePower { place } => self.cut_power(place),
             Event::Kill { place } => self.kill_for(place, "killed"),

@@ -47,6 +47,8 @@ pub(super) enum Waiter {
     Operator(Option<&'static str>),
     /// An alarm was raised or taken back; counted so.
     Alarm(&'static str),
+    /// A change to users or permissions.
+    Administrator,
 }
 
 /// One life of the member, from its start to its end.

@@ -165,12 +165,13 @@ impl World {
             let refusal = wire::refusal(&RequestError::NoSpace);
             return self.answer(operation, Err(refusal));
         }
+        let principal = self.principal(place, operation);
         let Some(process) = &mut self.nodes[place].process else {
             return;
         };
         let id = process.next_request();
         let checked = proposal.and_then(|payload| {
-            let data = wire::entry(id.0, payload);
+            let data = wire::entry_with(principal.to_header(id), payload);
             check::proposal(data.len(), check::REQUEST_BYTES_MAX_DEFAULT).map(|()| data)
         });
         match checked {
@@ -208,6 +209,11 @@ impl World {
         };
         let request = wire::range(keys, *revision, *serializable, *limit);
         let place = self.place_of_boot(boot);
+        if let Some(Err(denied)) =
+            place.map(|place| self.authorize_read(place, operation, &request))
+        {
+            return self.answer(operation, Err(wire::refusal(&denied)));
+        }
         let Some(process) = place.and_then(|place| self.nodes[place].process.as_ref()) else {
             return self.give_up(operation);
         };

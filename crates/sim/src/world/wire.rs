@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_member::apply::{RequestError, Response};
+use kvorum_member::auth::Principal;
 use kvorum_member::check;
 use kvorum_mvcc::{Event, EventBatch};
 use kvorum_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -15,7 +16,7 @@ use kvorum_proto::etcdserverpb::{
     LeaseRevokeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestHeader,
     RequestOp, ResponseHeader, TxnRequest, TxnResponse, request_op, response_op,
 };
-use kvorum_proto::ids::MemberId;
+use kvorum_proto::ids::{MemberId, RequestId};
 use kvorum_proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use kvorum_proto::mvccpb::{self, KeyValue, event::EventType};
 use prost::Message as _;
@@ -76,12 +77,13 @@ pub(super) fn proposal(request: &Request, physical: bool) -> Result<Payload, Req
     })
 }
 
-/// The bytes of a log entry.
+/// The bytes of a log entry that needs no user.
 pub(super) fn entry(id: u64, payload: Payload) -> Bytes {
-    let header = RequestHeader {
-        id,
-        ..Default::default()
-    };
+    entry_with(Principal::ANONYMOUS.to_header(RequestId(id)), payload)
+}
+
+/// The bytes of a log entry.
+pub(super) fn entry_with(header: RequestHeader, payload: Payload) -> Bytes {
     InternalRaftRequest {
         header: Some(header),
         id: 0,

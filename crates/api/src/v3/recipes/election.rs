@@ -16,9 +16,9 @@ use kvorum_proto::v3electionpb::{
 };
 use tokio::sync::Notify;
 
-use super::ask;
 use super::queue::{LEASE_TTL_SECONDS, Place, operation, prefix};
-use crate::v3::{Api, body, decode, decode_or_answer};
+use super::session::{self, Session};
+use crate::v3::{body, decode, decode_or_answer};
 use kvorum_transport::{Body, Code, Credit, ReplySink, RequestStream, Status, StreamSink, Turn};
 
 fn not_leader() -> Status {
@@ -29,15 +29,14 @@ fn missing_leader() -> Status {
     Status::new(Code::Unknown, "\"leader\" field must be provided")
 }
 
-pub(in crate::v3) fn campaign(api: &Arc<Api>, message: Bytes, reply: ReplySink) {
+pub(in crate::v3) fn campaign(session: Session, message: Bytes, reply: ReplySink) {
     let request: CampaignRequest = decode_or_answer!(message, reply);
-    let task = Arc::clone(api);
-    api.hand_over_by_task(reply, async move {
-        let (place, key) = run(&task, request).await?;
+    Arc::clone(&session.api).hand_over_by_task(reply, async move {
+        let (place, key) = run(&session, request).await?;
         Ok(move || {
             let response = body(&CampaignResponse {
                 // The moment when the candidate got in line, not that of its election.
-                header: Some(task.member.header(place.taken_at)),
+                header: Some(session.api.member.header(place.taken_at)),
                 leader: Some(key),
             });
             place.keep();
@@ -46,9 +45,11 @@ pub(in crate::v3) fn campaign(api: &Arc<Api>, message: Bytes, reply: ReplySink) 
     });
 }
 
-async fn run(api: &Arc<Api>, request: CampaignRequest) -> Result<(Place, LeaderKey), Status> {
-    let lease = ask::lease_or_new(api, request.lease, LEASE_TTL_SECONDS).await?;
-    let place = Place::take(api, &request.name, lease, request.value.clone()).await?;
+async fn run(session: &Session, request: CampaignRequest) -> Result<(Place, LeaderKey), Status> {
+    let lease = session
+        .lease_or_new(request.lease, LEASE_TTL_SECONDS)
+        .await?;
+    let place = Place::take(session, &request.name, lease, request.value.clone()).await?;
     let key = LeaderKey {
         name: request.name,
         key: place.key.clone(),
@@ -61,7 +62,7 @@ async fn run(api: &Arc<Api>, request: CampaignRequest) -> Result<(Place, LeaderK
         .as_ref()
         .is_some_and(|pair| pair.value != request.value)
     {
-        write_value(api, &key, request.value).await?;
+        write_value(session, &key, request.value).await?;
     }
     place.wait_for_turn().await?;
     Ok((place, key))
@@ -69,7 +70,7 @@ async fn run(api: &Arc<Api>, request: CampaignRequest) -> Result<(Place, LeaderK
 
 /// Writes the leader's value if it still leads.
 async fn write_value(
-    api: &Api,
+    session: &Session,
     leader: &LeaderKey,
     value: Bytes,
 ) -> Result<ResponseHeader, Status> {
@@ -79,71 +80,75 @@ async fn write_value(
         lease: LeaseId(leader.lease).0,
         ..PutRequest::default()
     };
-    let response = guarded(api, leader, Request::RequestPut(put)).await?;
+    let response = guarded(session, leader, Request::RequestPut(put)).await?;
     if response.succeeded {
-        Ok(header(api, &response))
+        Ok(header(session, &response))
     } else {
         Err(not_leader())
     }
 }
 
 /// Does something if the leader's key is still the one it campaigned with.
-async fn guarded(api: &Api, leader: &LeaderKey, request: Request) -> Result<TxnResponse, Status> {
+async fn guarded(
+    session: &Session,
+    leader: &LeaderKey,
+    request: Request,
+) -> Result<TxnResponse, Status> {
     let request = TxnRequest {
-        compare: vec![ask::created_at(&leader.key, leader.rev)],
+        compare: vec![session::created_at(&leader.key, leader.rev)],
         success: vec![operation(request)],
         failure: Vec::new(),
     };
-    kvorum_member::check::txn(&request, usize::MAX).map_err(ask::refusal)?;
-    ask::txn(api, request).await
+    kvorum_member::check::txn(&request, usize::MAX).map_err(session::refusal)?;
+    session.txn(request).await
 }
 
-fn header(api: &Api, response: &TxnResponse) -> ResponseHeader {
-    api.member
+fn header(session: &Session, response: &TxnResponse) -> ResponseHeader {
+    session
+        .api
+        .member
         .header(response.header.unwrap_or_default().revision)
 }
 
-pub(in crate::v3) fn proclaim(api: &Arc<Api>, message: Bytes, reply: ReplySink) {
+pub(in crate::v3) fn proclaim(session: Session, message: Bytes, reply: ReplySink) {
     let request: ProclaimRequest = decode_or_answer!(message, reply);
     let Some(mut leader) = request.leader else {
         return reply.send(Err(missing_leader()));
     };
-    let task = Arc::clone(api);
-    api.answer_by_task(reply, async move {
+    Arc::clone(&session.api).answer_by_task(reply, async move {
         // A handle without a lease gets one, as a candidate does.
-        leader.lease = ask::lease_or_new(&task, leader.lease, LEASE_TTL_SECONDS)
+        leader.lease = session
+            .lease_or_new(leader.lease, LEASE_TTL_SECONDS)
             .await?
             .0;
-        let header = write_value(&task, &leader, request.value).await?;
+        let header = write_value(&session, &leader, request.value).await?;
         body(&ProclaimResponse {
             header: Some(header),
         })
     });
 }
 
-pub(in crate::v3) fn resign(api: &Arc<Api>, message: Bytes, reply: ReplySink) {
+pub(in crate::v3) fn resign(session: Session, message: Bytes, reply: ReplySink) {
     let request: ResignRequest = decode_or_answer!(message, reply);
     let Some(leader) = request.leader else {
         return reply.send(Err(missing_leader()));
     };
-    let task = Arc::clone(api);
-    api.answer_by_task(reply, async move {
+    Arc::clone(&session.api).answer_by_task(reply, async move {
         let delete = DeleteRangeRequest {
             key: leader.key.clone(),
             ..DeleteRangeRequest::default()
         };
-        let response = guarded(&task, &leader, Request::RequestDeleteRange(delete)).await?;
+        let response = guarded(&session, &leader, Request::RequestDeleteRange(delete)).await?;
         body(&ResignResponse {
-            header: Some(header(&task, &response)),
+            header: Some(header(&session, &response)),
         })
     });
 }
 
-pub(in crate::v3) fn leader(api: &Arc<Api>, message: Bytes, reply: ReplySink) {
+pub(in crate::v3) fn leader(session: Session, message: Bytes, reply: ReplySink) {
     let request: LeaderRequest = decode_or_answer!(message, reply);
-    let task = Arc::clone(api);
-    api.answer_by_task(reply, async move {
-        let (header, pair) = first(&task, &prefix(&request.name)).await?;
+    Arc::clone(&session.api).answer_by_task(reply, async move {
+        let (header, pair) = first(&session, &prefix(&request.name)).await?;
         let kv = Some(pair.ok_or_else(|| Status::new(Code::Unknown, "election: no leader"))?);
         body(&LeaderResponse {
             header: Some(header),
@@ -153,8 +158,13 @@ pub(in crate::v3) fn leader(api: &Arc<Api>, message: Bytes, reply: ReplySink) {
 }
 
 /// The pair of the present leader.
-async fn first(api: &Api, prefix: &Bytes) -> Result<(ResponseHeader, Option<KeyValue>), Status> {
-    let response = ask::range(api, &ask::by_creation(prefix, SortOrder::Ascend, 0)).await?;
+async fn first(
+    session: &Session,
+    prefix: &Bytes,
+) -> Result<(ResponseHeader, Option<KeyValue>), Status> {
+    let response = session
+        .range(&session::by_creation(prefix, SortOrder::Ascend, 0))
+        .await?;
     Ok((
         response.header.unwrap_or_default(),
         response.kvs.into_iter().next(),
@@ -163,16 +173,16 @@ async fn first(api: &Api, prefix: &Bytes) -> Result<(ResponseHeader, Option<KeyV
 
 /// Tells the present leader and each later one. A reader that is slow misses what came between, never the newest.
 pub(in crate::v3) struct Observe {
-    api: Arc<Api>,
+    session: Session,
     replies: StreamSink,
     room: Arc<Notify>,
     task: Option<tokio::task::JoinHandle<()>>,
 }
 
 impl Observe {
-    pub(in crate::v3) fn new(api: &Arc<Api>, replies: StreamSink) -> Self {
+    pub(in crate::v3) fn new(session: Session, replies: StreamSink) -> Self {
         Self {
-            api: Arc::clone(api),
+            session,
             replies,
             room: Arc::new(Notify::new()),
             task: None,
@@ -187,10 +197,10 @@ impl RequestStream for Observe {
             Ok(request) => request,
             Err(malformed) => return self.replies.finish(Err(malformed)),
         };
-        let (api, replies) = (Arc::clone(&self.api), self.replies.clone());
+        let (session, replies) = (self.session.clone(), self.replies.clone());
         let room = Arc::clone(&self.room);
-        self.task = Some(self.api.runtime.spawn(async move {
-            if let Err(error) = observe(&api, &prefix(&request.name), &replies, &room).await {
+        self.task = Some(self.session.api.runtime.spawn(async move {
+            if let Err(error) = observe(&session, &prefix(&request.name), &replies, &room).await {
                 replies.finish(Err(error));
             }
         }));
@@ -210,7 +220,7 @@ impl RequestStream for Observe {
 }
 
 async fn observe(
-    api: &Arc<Api>,
+    session: &Session,
     prefix: &Bytes,
     replies: &StreamSink,
     room: &Notify,
@@ -221,7 +231,7 @@ async fn observe(
         while replies.room().is_empty() {
             room.notified().await;
         }
-        let (header, pair) = first(api, prefix).await?;
+        let (header, pair) = first(session, prefix).await?;
         let from = header.revision + 1;
         // The same leader with the same value is told once.
         if let Some(pair) = pair
@@ -233,8 +243,8 @@ async fn observe(
                 kv: Some(pair),
             }));
         }
-        let end = ask::prefix_end(prefix);
-        ask::Watch::start(api, prefix.clone(), end, from, None)
+        let end = session::prefix_end(prefix);
+        session::Watch::start(session, prefix.clone(), end, from, None)
             .next()
             .await?;
     }

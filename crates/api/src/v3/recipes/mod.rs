@@ -9,10 +9,11 @@
 //! Source: etcd v3.7.1 `client/v3/concurrency/{key,mutex,election}.go`, `server/etcdserver/api/v3lock/lock.go`,
 //! `server/etcdserver/api/v3election/election.go`.
 
-mod ask;
 mod election;
 mod lock;
 mod queue;
+mod session;
 
 pub(super) use election::{Observe, campaign, leader, proclaim, resign};
 pub(super) use lock::{lock, unlock};
+pub(super) use session::Session;

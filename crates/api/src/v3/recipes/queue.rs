@@ -1,9 +1,8 @@
 //! The line of keys under a prefix: who came first owns what the prefix names.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use kvorum_member::apply::RequestError;
+use kvorum_member::auth::Principal;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::etcdserverpb::range_request::SortOrder;
 use kvorum_proto::etcdserverpb::request_op::Request;
@@ -16,8 +15,7 @@ use kvorum_proto::ids::LeaseId;
 use kvorum_proto::mvccpb::{KeyValue, event};
 use tokio::sync::oneshot;
 
-use super::ask;
-use crate::v3::Api;
+use super::session::{self, Session};
 use kvorum_transport::Status;
 
 /// Lifetime of a lease that the server grants when the caller brings none, in seconds. Nobody keeps it alive.
@@ -26,7 +24,7 @@ pub(super) const LEASE_TTL_SECONDS: i64 = 60;
 
 /// One place in the line.
 pub(super) struct Place {
-    api: Arc<Api>,
+    session: Session,
     /// All keys of the line begin with it.
     pub(super) prefix: Bytes,
     /// The key of this place.
@@ -52,23 +50,25 @@ impl Place {
     /// The transaction goes on when the caller goes away before its outcome is known, and a new place is then given
     /// up; a place that was there already may be the lock that the caller holds, and stays.
     pub(super) async fn take(
-        api: &Arc<Api>,
+        session: &Session,
         name: &[u8],
         lease: LeaseId,
         value: Bytes,
     ) -> Result<Self, Status> {
         let (sender, receiver) = oneshot::channel();
-        let taking = Self::take_to_the_end(Arc::clone(api), prefix(name), lease, value);
-        api.runtime
+        let taking = Self::take_to_the_end(session.clone(), prefix(name), lease, value);
+        session
+            .api
+            .runtime
             .spawn(async move { drop(sender.send(taking.await)) });
-        let stopped = || Err(ask::refusal(RequestError::Stopped));
+        let stopped = || Err(session::refusal(RequestError::Stopped));
         let mut place = receiver.await.unwrap_or_else(|_| stopped())?;
         place.armed = true;
         Ok(place)
     }
 
     async fn take_to_the_end(
-        api: Arc<Api>,
+        session: Session,
         prefix: Bytes,
         lease: LeaseId,
         value: Bytes,
@@ -84,18 +84,21 @@ impl Place {
             key: key.clone(),
             ..RangeRequest::default()
         };
-        let response = ask::txn(
-            &api,
-            TxnRequest {
-                compare: vec![ask::created_at(&key, 0)],
+        // Makes the transaction fail before it writes if the caller may not read the queue.
+        let owner = session::by_creation(&prefix, SortOrder::Ascend, 0);
+        let response = session
+            .txn(TxnRequest {
+                compare: vec![session::created_at(&key, 0)],
                 success: vec![operation(Request::RequestPut(put))],
-                failure: vec![operation(Request::RequestRange(get))],
-            },
-        )
-        .await?;
+                failure: [get, owner]
+                    .map(Request::RequestRange)
+                    .map(operation)
+                    .into(),
+            })
+            .await?;
         let taken_at = response.header.unwrap_or_default().revision;
         let mut place = Self {
-            api,
+            session,
             prefix,
             key,
             revision: taken_at,
@@ -120,8 +123,8 @@ impl Place {
     /// Waits until nobody who came earlier is left.
     pub(super) async fn wait_for_turn(&self) -> Result<(), Status> {
         loop {
-            let earlier = ask::by_creation(&self.prefix, SortOrder::Descend, self.revision - 1);
-            let response = ask::range(&self.api, &earlier).await?;
+            let earlier = session::by_creation(&self.prefix, SortOrder::Descend, self.revision - 1);
+            let response = self.session.range(&earlier).await?;
             let Some(last) = response.kvs.into_iter().next() else {
                 return Ok(());
             };
@@ -132,13 +135,14 @@ impl Place {
 
     async fn wait_until_deleted(&self, key: Bytes, from: i64) -> Result<(), Status> {
         let filter = Some(FilterType::Noput);
-        let mut watch = ask::Watch::start(&self.api, key, Bytes::new(), from, filter);
+        let mut watch = session::Watch::start(&self.session, key, Bytes::new(), from, filter);
         loop {
             let response = watch.next().await?;
             let is_delete = |event: &kvorum_proto::mvccpb::Event| {
                 event.r#type == event::EventType::Delete as i32
             };
-            if response.events.iter().any(is_delete) {
+            // A watch is canceled when its permission is revoked. The next range reports that.
+            if response.canceled || response.events.iter().any(is_delete) {
                 return Ok(());
             }
         }
@@ -150,7 +154,7 @@ impl Place {
             key: self.key.clone(),
             ..RangeRequest::default()
         };
-        let response = ask::range(&self.api, &request).await?;
+        let response = self.session.range(&request).await?;
         Ok(response
             .kvs
             .first()
@@ -170,9 +174,9 @@ impl Drop for Place {
                 key: self.key.clone(),
                 ..DeleteRangeRequest::default()
             };
-            self.api
-                .member
-                .propose_inside(Payload::DeleteRange(delete), |_| {});
+            // As the server, because the caller may have lost the permission, and its key would block the queue.
+            let member = &self.session.api.member;
+            drop(member.propose_as(Principal::SERVER, Payload::DeleteRange(delete)));
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Membership, versions, downgrades, the state of users.
 
-use kvorum_proto::etcdserverpb::{AuthStatusRequest, AuthUserAddRequest};
+use kvorum_proto::etcdserverpb::AuthStatusRequest;
 use kvorum_proto::membershippb::{
     Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest,
 };
@@ -161,7 +161,7 @@ fn versions_and_downgrades_are_written_down() {
 }
 
 #[test]
-fn users_are_not_asked_for() {
+fn authentication_starts_disabled() {
     let status = auth::Status {
         enabled: false,
         revision: 1,
@@ -179,7 +179,6 @@ fn users_are_not_asked_for() {
 #[test]
 fn entries_that_no_correct_member_proposes_stop_the_process() {
     use EntryType::{EntryConfChange, EntryConfChangeV2, EntryNormal};
-    let user = request(FIRST, Payload::AuthUserAdd(AuthUserAddRequest::default()));
     let empty = InternalRaftRequest {
         id: 5,
         ..InternalRaftRequest::default()
@@ -192,7 +191,6 @@ fn entries_that_no_correct_member_proposes_stop_the_process() {
     for (kind, data, start) in [
         (EntryNormal, vec![0xff; 4], "request does not decode"),
         (EntryNormal, empty, "the request is unknown"),
-        (EntryNormal, user, "the request changes users or roles"),
         (
             EntryConfChange,
             vec![0xff; 4],

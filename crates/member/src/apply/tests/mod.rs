@@ -1,5 +1,6 @@
 //! A small cluster of one: log entries go in, results and effects are looked at.
 
+mod auth;
 mod cluster;
 mod keys;
 mod leases;

@@ -119,20 +119,21 @@ fn a_compaction_that_was_begun_counts_as_a_revision_that_was_reached() {
 }
 
 #[test]
-fn users_and_roles_go_through_unread() {
-    let user = [(b"root".to_vec(), b"\x00not a message".to_vec())];
-    let role = [(b"r".to_vec(), Vec::new())];
+fn users_and_roles_are_exported_as_imported_even_with_names_that_are_not_utf8() {
+    let users = [(
+        b"ann".to_vec(),
+        b"\x0a\x03ann\x12\x01h\x1a\x01\xff".to_vec(),
+    )];
+    let roles = [(b"\xff".to_vec(), b"\x0a\x01\xff\x12\x03\x12\x01k".to_vec())];
     let file = made(&[
-        (schema::AUTH_ROLES, &role),
-        (schema::AUTH_USERS, &user),
+        (schema::AUTH_ROLES, &roles),
+        (schema::AUTH_USERS, &users),
         (schema::KEY, &[]),
         (schema::META, &[]),
     ]);
-    let (imported, _) = read(&file).unwrap();
-    let kept = imported.cluster.auth_kept;
-    let value = |name: &'static [u8]| kept.users.get(name).map(|value| value.to_vec());
-    assert_eq!(value(b"root").as_deref(), Some(&b"\x00not a message"[..]));
-    assert_eq!(kept.roles.len(), 1);
+    let store = read(&file).unwrap().0.cluster.auth;
+    assert_eq!(store.export_users().collect::<Vec<_>>(), users);
+    assert_eq!(store.export_roles().collect::<Vec<_>>(), roles);
 }
 
 #[test]

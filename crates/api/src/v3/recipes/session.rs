@@ -1,24 +1,25 @@
-//! Requests that a recipe makes of its own member.
+//! The requests that make up a lock or election call, each with the permissions of the caller.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kvorum_auth::CallUser;
 use kvorum_member::apply::{RequestError, Response};
-use kvorum_mvcc::watch::Input;
+use kvorum_member::auth::Principal;
 use kvorum_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum_proto::etcdserverpb::watch_create_request::FilterType;
 use kvorum_proto::etcdserverpb::{
-    Compare, LeaseGrantRequest, RangeRequest, RangeResponse, TxnRequest, WatchCreateRequest,
-    WatchResponse,
+    Compare, LeaseGrantRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
+    WatchCreateRequest, WatchResponse,
 };
 use kvorum_proto::ids::LeaseId;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
-use crate::v3::{Api, status};
+use crate::v3::{Api, access, status};
 use kvorum_runtime::Target;
-use kvorum_transport::{Code, Status};
+use kvorum_transport::{Call, Code, Status};
 
 /// The status of a recipe whose own request was refused: the text of the refusal without its code. Official recipes
 /// ask through a client, and what it returns is no status any more. A member that stops is said with its code, so that
@@ -31,44 +32,79 @@ pub(super) fn refusal(error: RequestError) -> Status {
     }
 }
 
-/// Proposes a request and waits for what comes of it.
-pub(super) async fn propose(api: &Api, payload: Payload) -> Result<Response, Status> {
-    let (sender, receiver) = oneshot::channel();
-    api.member
-        .propose_inside(payload, move |outcome| drop(sender.send(outcome)));
-    receiver
-        .await
-        .unwrap_or(Err(RequestError::Stopped))
-        .map_err(refusal)
+/// One call of a recipe. The caller is identified once, so a waiter outlives its token but not its permissions.
+#[derive(Clone)]
+pub(in crate::v3) struct Session {
+    pub(super) api: Arc<Api>,
+    user: Result<CallUser, RequestError>,
 }
 
-/// A linearizable range.
-pub(super) async fn range(api: &Api, request: &RangeRequest) -> Result<RangeResponse, Status> {
-    api.member.confirm_read().await.map_err(refusal)?;
-    let view = api.member.view();
-    let reply = view.range(request).map_err(|error| refusal(error.into()))?;
-    Ok(reply.to_message(Some(api.member.header(view.current_revision()))))
-}
-
-/// The lease asked for, or a new one of `ttl_seconds` that nobody keeps alive.
-pub(super) async fn lease_or_new(
-    api: &Api,
-    lease: i64,
-    ttl_seconds: i64,
-) -> Result<LeaseId, Status> {
-    if lease != 0 {
-        return Ok(LeaseId(lease));
+impl Session {
+    pub(in crate::v3) fn new(api: &Arc<Api>, call: &Call) -> Self {
+        Self {
+            api: Arc::clone(api),
+            user: access::authorize(&api.member, call, |it| it.check_identified()),
+        }
     }
-    let id = api.member.next_lease_id();
-    propose(
-        api,
-        Payload::LeaseGrant(LeaseGrantRequest {
+
+    fn principal(&self) -> Result<Principal<'_>, Status> {
+        let user = self.user.as_ref().map_err(|denied| refusal(*denied))?;
+        Ok(user.principal())
+    }
+
+    /// Proposes a request at once. The future yields its result.
+    pub(super) fn propose(
+        &self,
+        payload: Payload,
+    ) -> impl Future<Output = Result<Response, Status>> + use<> {
+        let member = &self.api.member;
+        let proposed = self
+            .principal()
+            .map(|user| member.propose_as(user, payload));
+        async move { proposed?.await.map_err(refusal) }
+    }
+
+    /// Executes a transaction.
+    pub(super) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
+        let response = self.propose(Payload::Txn(request)).await?;
+        let mut bytes = Vec::new();
+        response.encode(&self.api.member.header(0), &mut bytes);
+        crate::v3::decode(bytes.into())
+    }
+
+    /// Executes a linearizable range.
+    pub(super) async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Status> {
+        let member = &self.api.member;
+        member.confirm_read().await.map_err(refusal)?;
+        let view = member.read_view();
+        let access = view.cluster.auth.access(self.principal()?);
+        access
+            .check_read(&request.key, &request.range_end)
+            .map_err(refusal)?;
+        let reply = view
+            .keys
+            .range(request)
+            .map_err(|error| refusal(error.into()))?;
+        Ok(reply.to_message(Some(member.header(view.keys.current_revision()))))
+    }
+
+    /// Returns the given lease, or for 0 a new one of `ttl_seconds` that is not kept alive.
+    pub(super) async fn lease_or_new(
+        &self,
+        lease: i64,
+        ttl_seconds: i64,
+    ) -> Result<LeaseId, Status> {
+        if lease != 0 {
+            return Ok(LeaseId(lease));
+        }
+        let id = self.api.member.next_lease_id();
+        let grant = LeaseGrantRequest {
             id: id.0,
             ttl: ttl_seconds,
-        }),
-    )
-    .await?;
-    Ok(id)
+        };
+        self.propose(Payload::LeaseGrant(grant)).await?;
+        Ok(id)
+    }
 }
 
 /// The condition that a key was created at this revision; 0: that it does not exist.
@@ -80,17 +116,6 @@ pub(super) fn created_at(key: &Bytes, revision: i64) -> Compare {
         target_union: Some(TargetUnion::CreateRevision(revision)),
         ..Compare::default()
     }
-}
-
-/// A transaction and the message it is answered with.
-pub(super) async fn txn(
-    api: &Api,
-    request: TxnRequest,
-) -> Result<kvorum_proto::etcdserverpb::TxnResponse, Status> {
-    let response = propose(api, Payload::Txn(request)).await?;
-    let mut bytes = Vec::new();
-    response.encode(&api.member.header(0), &mut bytes);
-    crate::v3::decode(bytes.into())
 }
 
 /// The pair with this prefix that was created first (or last), created at `max_create_revision` at the latest (0: at
@@ -132,12 +157,13 @@ pub(super) struct Watch {
 
 impl Watch {
     pub(super) fn start(
-        api: &Arc<Api>,
+        session: &Session,
         key: Bytes,
         range_end: Bytes,
         start_revision: i64,
         filter: Option<FilterType>,
     ) -> Self {
+        let api = &session.api;
         let (sender, messages) = mpsc::unbounded_channel();
         let stream = api
             .member
@@ -150,13 +176,10 @@ impl Watch {
             filters: filter.into_iter().map(|filter| filter as i32).collect(),
             ..WatchCreateRequest::default()
         };
-        let create = Input::Create {
-            stream,
-            request,
-            view: api.member.view(),
-            denied: None,
-        };
-        api.member.watch().input(create, None);
+        let user = session.user.clone();
+        api.member
+            .watch()
+            .create(stream, request, api.member.view(), user, None);
         Self {
             api: Arc::clone(api),
             stream,

@@ -1,0 +1,146 @@
+//! The Auth service: logins, users and roles. Plaintext passwords end here; only hashes go into the log.
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use kvorum_auth::{SimpleTokens, TokenProvider};
+use kvorum_member::apply::{AuthAnswer, RequestError, Response};
+use kvorum_member::auth::Principal;
+use kvorum_member::check;
+use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
+use kvorum_proto::etcdserverpb::{
+    AuthenticateRequest, AuthenticateResponse, InternalAuthenticateRequest,
+};
+use kvorum_runtime::Member;
+use kvorum_transport::{Call, ReplySink, Status};
+use tracing::warn;
+
+use super::methods::AuthRpc;
+use super::{Api, access, body, decode, decode_or_answer, status};
+
+/// The longest name of a user or role. Names are keys in etcd's database file, which allows no more.
+const NAME_BYTES_MAX: usize = 32_768;
+
+/// Answers every method but Authenticate. As in etcd, even those that only read go through the log.
+pub(super) fn manage(api: &Arc<Api>, rpc: AuthRpc, call: Call, message: Bytes, reply: ReplySink) {
+    let (member, bytes_max) = (api.member.clone(), api.limits.request_bytes_max);
+    api.answer_by_task(reply, async move {
+        let request = decode_request(rpc, message)?;
+        check::proposal(request.encoded_len(), bytes_max).map_err(status)?;
+        let response = execute(&member, &call, request).await;
+        Ok(member.encode(&response.map_err(status)?))
+    });
+}
+
+fn decode_request(rpc: AuthRpc, message: Bytes) -> Result<Payload, Status> {
+    Ok(match rpc {
+        AuthRpc::AuthEnable => Payload::AuthEnable(decode(message)?),
+        AuthRpc::AuthDisable => Payload::AuthDisable(decode(message)?),
+        AuthRpc::AuthStatus => Payload::AuthStatus(decode(message)?),
+        AuthRpc::UserAdd => Payload::AuthUserAdd(decode(message)?),
+        AuthRpc::UserGet => Payload::AuthUserGet(decode(message)?),
+        AuthRpc::UserList => Payload::AuthUserList(decode(message)?),
+        AuthRpc::UserDelete => Payload::AuthUserDelete(decode(message)?),
+        AuthRpc::UserChangePassword => Payload::AuthUserChangePassword(decode(message)?),
+        AuthRpc::UserGrantRole => Payload::AuthUserGrantRole(decode(message)?),
+        AuthRpc::UserRevokeRole => Payload::AuthUserRevokeRole(decode(message)?),
+        AuthRpc::RoleAdd => Payload::AuthRoleAdd(decode(message)?),
+        AuthRpc::RoleGet => Payload::AuthRoleGet(decode(message)?),
+        AuthRpc::RoleList => Payload::AuthRoleList(decode(message)?),
+        AuthRpc::RoleDelete => Payload::AuthRoleDelete(decode(message)?),
+        AuthRpc::RoleGrantPermission => Payload::AuthRoleGrantPermission(decode(message)?),
+        AuthRpc::RoleRevokePermission => Payload::AuthRoleRevokePermission(decode(message)?),
+    })
+}
+
+async fn execute(
+    member: &Member,
+    call: &Call,
+    mut request: Payload,
+) -> Result<Response, RequestError> {
+    // Checked before a password is hashed, so that strangers cannot use up the CPU.
+    let mut user = access::authorize_proposal(member, call, &request);
+    if user.is_err() {
+        member.confirm_read().await?;
+        user = access::authorize_proposal(member, call, &request);
+    }
+    let user = user?;
+    let passwords = &member.authenticator().passwords;
+    match &mut request {
+        Payload::AuthUserAdd(add) => {
+            check::proposal(add.name.len(), NAME_BYTES_MAX)?;
+            let password = std::mem::take(&mut add.password);
+            if !add.options.is_some_and(|options| options.no_password) {
+                add.hashed_password = passwords.hash(password).await?;
+            }
+        }
+        // Without a password, the hash that the client sent is stored.
+        Payload::AuthUserChangePassword(change) if !change.password.is_empty() => {
+            change.hashed_password = passwords.hash(std::mem::take(&mut change.password)).await?;
+        }
+        Payload::AuthRoleAdd(add) => check::proposal(add.name.len(), NAME_BYTES_MAX)?,
+        _ => {}
+    }
+    member.propose_as(user.principal(), request).await
+}
+
+pub(super) fn authenticate(api: &Arc<Api>, message: Bytes, reply: ReplySink) {
+    let request: AuthenticateRequest = decode_or_answer!(message, reply);
+    let member = api.member.clone();
+    api.answer_by_task(reply, async move {
+        let token = log_in(&member, &request).await;
+        if let Err(error @ (RequestError::AuthFailed | RequestError::NoPasswordUser)) = token {
+            // An unknown name may be a password that was typed into the wrong field.
+            let is_known = member.look(|view| view.cluster.auth.user(&request.name).is_some());
+            let user = if is_known { &request.name } else { "(unknown)" };
+            warn!(user, %error, "invalid authentication was requested");
+        }
+        body(&AuthenticateResponse {
+            header: Some(member.header(member.current_revision())),
+            token: token.map_err(status)?,
+        })
+    });
+}
+
+/// Checks the password and returns a token. Starts over if the password was changed meanwhile.
+async fn log_in(member: &Member, request: &AuthenticateRequest) -> Result<String, RequestError> {
+    let AuthenticateRequest { name, password } = request;
+    let authenticator = member.authenticator();
+    let store = || member.look(|view| Arc::clone(&view.cluster.auth));
+    member.confirm_read().await?;
+    loop {
+        let hash = store().login_hash(name)?;
+        authenticator
+            .passwords
+            .verify(name, &hash, password.as_bytes())
+            .await?;
+        let token = match &authenticator.tokens {
+            TokenProvider::Disabled => return Err(RequestError::AuthFailed),
+            TokenProvider::Simple(_) => issue_simple_token(member, name).await?,
+            TokenProvider::Jwt(jwt) => {
+                jwt.issue(name, store().status().revision, SystemTime::now())?
+            }
+        };
+        if store().login_hash(name)? == hash {
+            return Ok(token);
+        }
+    }
+}
+
+/// Registers a new token on all members.
+async fn issue_simple_token(member: &Member, user: &str) -> Result<String, RequestError> {
+    let secret = SimpleTokens::new_secret();
+    let login = Payload::Authenticate(InternalAuthenticateRequest {
+        name: user.to_owned(),
+        password: String::new(),
+        simple_token: secret.clone(),
+    });
+    match member.propose_as(Principal::ANONYMOUS, login).await? {
+        Response::Auth {
+            answer: AuthAnswer::LoggedIn(index),
+            ..
+        } => Ok(SimpleTokens::format(&secret, index)),
+        _ => unreachable!("apply answers a login with the index of its entry"),
+    }
+}

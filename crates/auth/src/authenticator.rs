@@ -1,0 +1,138 @@
+//! From the credentials of a call to its user.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use aws_lc_rs::digest;
+use kvorum_config::Config;
+use kvorum_member::apply::RequestError;
+use kvorum_member::auth::{AuthStore, TokenChange};
+use kvorum_metrics::Metrics;
+use kvorum_proto::ids::LogIndex;
+use tracing::warn;
+
+use crate::jwt::JwtTokens;
+use crate::options::{self, AuthConfigError, TokenOptions};
+use crate::passwords::Passwords;
+use crate::simple::{self, SimpleTokens};
+use crate::user::CallUser;
+
+/// Used if `--auth-token-ttl` is 0.
+const SIMPLE_TTL_SECONDS_DEFAULT: u64 = 300;
+
+/// How often the JWT key files are read again.
+const KEY_RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The credentials that came with a call.
+#[derive(Clone, Copy)]
+pub struct Credentials<'a> {
+    /// A token, with or without `Bearer ` in front.
+    pub token: Option<&'a [u8]>,
+    /// The common name of the verified client certificate.
+    pub certificate_name: Option<&'a str>,
+}
+
+/// The kind of token that this member issues and accepts (`--auth-token`).
+pub enum TokenProvider {
+    /// No tokens: only certificates identify users.
+    Disabled,
+    /// Random tokens that members learn from the log.
+    Simple(SimpleTokens),
+    /// Signed tokens.
+    Jwt(Box<JwtTokens>),
+}
+
+/// Identifies the callers of one member.
+pub struct Authenticator {
+    /// Issues and checks tokens.
+    pub tokens: TokenProvider,
+    /// Hashes and checks passwords.
+    pub passwords: Passwords,
+    /// `--client-cert-auth`.
+    trusts_certificate_names: bool,
+}
+
+impl Authenticator {
+    /// Reads the auth flags and the key files that they name.
+    ///
+    /// # Errors
+    /// `--auth-token` cannot be used.
+    pub fn open(config: &Config, metrics: Arc<Metrics>) -> Result<Self, AuthConfigError> {
+        let simple_ttl = Duration::from_secs(match config.auth_token_ttl_seconds {
+            0 => SIMPLE_TTL_SECONDS_DEFAULT,
+            seconds => seconds,
+        });
+        let tokens = match options::parse(&config.auth_token)? {
+            TokenOptions::Disabled => TokenProvider::Disabled,
+            TokenOptions::Simple => TokenProvider::Simple(SimpleTokens::new(simple_ttl)),
+            TokenOptions::Jwt(options) => TokenProvider::Jwt(Box::new(JwtTokens::open(options)?)),
+        };
+        Ok(Self {
+            tokens,
+            passwords: Passwords::new(config.bcrypt_cost, metrics),
+            trusts_certificate_names: config.client_tls.client_cert_auth,
+        })
+    }
+
+    /// Returns the user of the token, or without a token that of the certificate. Tokens are ignored while
+    /// authentication is disabled.
+    ///
+    /// # Errors
+    /// `InvalidAuthToken`, even if the call also has a certificate.
+    pub fn identify(
+        &self,
+        credentials: Credentials<'_>,
+        store: &AuthStore,
+    ) -> Result<CallUser, RequestError> {
+        let status = store.status();
+        let current = |name| CallUser::new(name, status.revision);
+        let Some(token) = credentials.token.filter(|_| status.enabled) else {
+            let name = credentials
+                .certificate_name
+                .filter(|_| self.trusts_certificate_names);
+            return Ok(name.map(Arc::from).map(current).unwrap_or_default());
+        };
+        let token = token.strip_prefix(b"Bearer ").unwrap_or(token);
+        let user = match &self.tokens {
+            TokenProvider::Disabled => None,
+            TokenProvider::Simple(tokens) => tokens.user(token, Instant::now()).map(current),
+            TokenProvider::Jwt(tokens) => tokens.user(token, SystemTime::now()),
+        };
+        user.ok_or_else(|| {
+            warn!(token_fingerprint = fingerprint(token), "invalid auth token");
+            RequestError::InvalidAuthToken
+        })
+    }
+
+    /// Whether a simple token claims to come from a log entry after `applied`. The member has to catch up before it
+    /// can judge such a token.
+    #[must_use]
+    pub fn is_token_ahead(&self, token: &[u8], applied: LogIndex) -> bool {
+        matches!(self.tokens, TokenProvider::Simple(_))
+            && simple::split(token).is_some_and(|(_, before_login)| before_login >= applied)
+    }
+
+    /// Applies a change from the log to the simple tokens.
+    pub fn update_tokens(&self, change: &TokenChange) {
+        if let TokenProvider::Simple(tokens) = &self.tokens {
+            tokens.apply(change, Instant::now());
+        }
+    }
+
+    /// Keeps the JWT keys up to date with their files. Returns at once if there are none.
+    pub async fn watch_key_files(self: Arc<Self>) {
+        while let TokenProvider::Jwt(tokens) = &self.tokens {
+            tokio::time::sleep(KEY_RELOAD_INTERVAL).await;
+            tokens.reload(SystemTime::now());
+        }
+    }
+}
+
+/// Names a token in the log without revealing it: the first 12 hex digits of its SHA-256.
+fn fingerprint(token: &[u8]) -> String {
+    let hash = digest::digest(&digest::SHA256, token);
+    hash.as_ref()[..6]
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
+}

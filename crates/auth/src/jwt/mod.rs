@@ -1,0 +1,193 @@
+//! JSON Web Tokens with the claims `username`, `revision` and `exp`.
+//!
+//! Key files may change while the member runs. The new key signs from then on. The old one still verifies for one TTL,
+//! until the last token that it signed has expired, so no request fails.
+//!
+//! Source: etcd v3.7.1 `server/auth/jwt.go`.
+
+mod key;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use kvorum_member::apply::RequestError;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use tracing::{info, warn};
+
+use crate::options::{AuthConfigError, JwtOptions};
+use crate::user::CallUser;
+use key::{Key, KeyFiles};
+
+/// Verified tokens that are remembered. A full cache is emptied.
+const CACHED_TOKENS_MAX: usize = 32_768;
+
+/// How long a verified token is remembered, and so how long it can outlive its key.
+const CACHE_SECONDS: f64 = 5.0;
+
+/// Signs and verifies JWTs.
+pub struct JwtTokens {
+    options: JwtOptions,
+    keys: Mutex<Keys>,
+    /// The user of each token and until when it needs no new check. A signature check costs as much as ten puts.
+    verified: RwLock<HashMap<Vec<u8>, (CallUser, f64)>>,
+}
+
+struct Keys {
+    /// The outcome of the last read, so that each change is handled and logged once.
+    files: Result<KeyFiles, AuthConfigError>,
+    current: Arc<Key>,
+    /// Replaced keys, each with the Unix time until which it verifies.
+    retired: Vec<(Arc<Key>, f64)>,
+}
+
+#[derive(Deserialize)]
+struct Header {
+    alg: String,
+}
+
+#[derive(Deserialize)]
+struct Claims {
+    username: String,
+    revision: f64,
+    exp: Option<f64>,
+    nbf: Option<f64>,
+}
+
+impl JwtTokens {
+    pub(crate) fn open(options: JwtOptions) -> Result<Self, AuthConfigError> {
+        let files = KeyFiles::read(&options)?;
+        let keys = Keys {
+            current: Arc::new(Key::parse(&options.method, &files)?),
+            files: Ok(files),
+            retired: Vec::new(),
+        };
+        Ok(Self {
+            options,
+            keys: Mutex::new(keys),
+            verified: RwLock::default(),
+        })
+    }
+
+    /// Issues a token for a user at an auth revision.
+    ///
+    /// # Errors
+    /// `VerifyOnlyKey`.
+    pub fn issue(
+        &self,
+        user: &str,
+        revision: u64,
+        now: SystemTime,
+    ) -> Result<String, RequestError> {
+        let expiry = unix_seconds(now + self.options.ttl) as u64;
+        let header = json!({"alg": self.options.method, "typ": "JWT"});
+        let claims = json!({"exp": expiry, "revision": revision, "username": user});
+        let message = [header, claims]
+            .map(|part| BASE64.encode(part.to_string()))
+            .join(".");
+        let key = Arc::clone(&self.lock_keys().current);
+        let signature = key.sign(message.as_bytes());
+        let signature = signature.ok_or(RequestError::VerifyOnlyKey)?;
+        Ok(format!("{message}.{}", BASE64.encode(signature)))
+    }
+
+    /// Returns the user of a valid token.
+    pub(crate) fn user(&self, token: &[u8], now: SystemTime) -> Option<CallUser> {
+        let seconds = unix_seconds(now);
+        let cache = self.verified.read().unwrap_or_else(PoisonError::into_inner);
+        if let Some((user, _)) = cache.get(token).filter(|(_, until)| seconds < *until) {
+            return Some(user.clone());
+        }
+        drop(cache);
+        let claims = self.signed_claims(str::from_utf8(token).ok()?, now)?;
+        let expiry = claims.exp.unwrap_or(f64::INFINITY);
+        if !(claims.nbf.unwrap_or(0.0)..expiry).contains(&seconds) {
+            return None;
+        }
+        let user = CallUser::new(claims.username.into(), claims.revision as u64);
+        let mut cache = self
+            .verified
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
+        if cache.len() >= CACHED_TOKENS_MAX {
+            cache.clear();
+        }
+        cache.insert(
+            token.to_vec(),
+            (user.clone(), expiry.min(seconds + CACHE_SECONDS)),
+        );
+        Some(user)
+    }
+
+    /// Switches to the keys in the files if they have changed and can be used.
+    pub(crate) fn reload(&self, now: SystemTime) {
+        let mut keys = self.lock_keys();
+        let files = KeyFiles::read(&self.options);
+        if files == keys.files {
+            return;
+        }
+        keys.files = files.clone();
+        match files.and_then(|files| Key::parse(&self.options.method, &files)) {
+            Ok(key) => {
+                let old = std::mem::replace(&mut keys.current, Arc::new(key));
+                keys.retired
+                    .push((old, unix_seconds(now + self.options.ttl)));
+                info!("loaded changed JWT keys");
+            }
+            Err(error) => warn!(%error, "cannot load changed JWT keys, keeping the previous ones"),
+        }
+    }
+
+    fn signed_claims(&self, token: &str, now: SystemTime) -> Option<Claims> {
+        let (message, signature) = token.rsplit_once('.')?;
+        let (header, claims) = message.split_once('.')?;
+        if decode::<Header>(header)?.alg != self.options.method {
+            return None;
+        }
+        let signature = BASE64.decode(signature).ok()?;
+        let is_signed = || {
+            let keys = self.verifying_keys(now);
+            keys.iter()
+                .any(|key| key.verify(message.as_bytes(), &signature))
+        };
+        if !is_signed() {
+            // Another member may have noticed new key files first.
+            self.reload(now);
+            if !is_signed() {
+                return None;
+            }
+        }
+        decode(claims)
+    }
+
+    fn verifying_keys(&self, now: SystemTime) -> Vec<Arc<Key>> {
+        let mut keys = self.lock_keys();
+        keys.retired.retain(|(_, until)| unix_seconds(now) < *until);
+        let retired = keys.retired.iter().map(|(key, _)| key);
+        [&keys.current]
+            .into_iter()
+            .chain(retired)
+            .cloned()
+            .collect()
+    }
+
+    fn lock_keys(&self) -> MutexGuard<'_, Keys> {
+        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn decode<T: DeserializeOwned>(part: &str) -> Option<T> {
+    serde_json::from_slice(&BASE64.decode(part).ok()?).ok()
+}
+
+fn unix_seconds(time: SystemTime) -> f64 {
+    time.duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_secs_f64()
+}

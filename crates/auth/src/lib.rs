@@ -1,0 +1,21 @@
+//! Finds out who is calling: the half of authentication that is local to a member.
+//!
+//! [`Passwords`] checks a login. [`Authenticator`] turns the token or certificate of a later call into a [`CallUser`].
+//! What that user may do is replicated state and decided by [`kvorum_member::auth`].
+//!
+//! No type in this crate that holds a password, key or token implements `Debug`.
+
+mod authenticator;
+mod jwt;
+mod options;
+mod passwords;
+mod random;
+mod simple;
+mod user;
+
+pub use authenticator::{Authenticator, Credentials, TokenProvider};
+pub use jwt::JwtTokens;
+pub use options::AuthConfigError;
+pub use passwords::Passwords;
+pub use simple::SimpleTokens;
+pub use user::CallUser;

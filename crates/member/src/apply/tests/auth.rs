@@ -1,0 +1,124 @@
+//! Authentication at apply. End-to-end tests compare the rules themselves with official etcd.
+
+use kvorum_proto::etcdserverpb::{
+    AuthEnableRequest, AuthUserAddRequest, AuthUserDeleteRequest, AuthUserGrantRoleRequest,
+    InternalAuthenticateRequest,
+};
+
+use super::*;
+use crate::auth::{Principal, TokenChange, password};
+
+fn add_user(name: &str, plaintext: &str) -> Payload {
+    Payload::AuthUserAdd(AuthUserAddRequest {
+        name: name.to_owned(),
+        password: plaintext.to_owned(),
+        ..AuthUserAddRequest::default()
+    })
+}
+
+fn with_authentication() -> World {
+    let mut world = World::new();
+    world.done(add_user("root", ""));
+    world.done(add_user("ann", ""));
+    let (user, role) = ("root".to_owned(), "root".to_owned());
+    world.done(Payload::AuthUserGrantRole(AuthUserGrantRoleRequest {
+        user,
+        role,
+    }));
+    world.done(Payload::AuthEnable(AuthEnableRequest {}));
+    world.effects.clear();
+    world
+}
+
+fn error_as(
+    world: &mut World,
+    name: &str,
+    revision: u64,
+    payload: Payload,
+) -> Option<RequestError> {
+    let request = InternalRaftRequest {
+        header: Some(Principal { name, revision }.to_header(FIRST)),
+        id: 0,
+        payload: Some(payload),
+    };
+    world
+        .entry(EntryType::EntryNormal, request.encode_to_vec())
+        .unwrap()
+        .err()
+}
+
+#[test]
+fn entries_are_checked_against_the_user_in_their_header() {
+    let mut world = with_authentication();
+    for (name, revision, error) in [
+        ("", 0, Some(RequestError::UserEmpty)),
+        ("root", 3, Some(RequestError::AuthOldRevision)),
+        ("ann", 4, Some(RequestError::PermissionDenied)),
+        ("stranger", 4, Some(RequestError::PermissionDenied)),
+        ("root", 4, None),
+    ] {
+        assert_eq!(
+            error_as(&mut world, name, revision, Payload::Put(put("k", "v"))),
+            error
+        );
+        assert_eq!(world.value("k").is_some(), error.is_none());
+    }
+}
+
+#[test]
+fn plaintext_password_of_an_old_entry_gets_the_same_hash_on_every_member() {
+    let [one, other] = [World::new(), World::new()].map(|mut world| {
+        world.done(add_user("ann", "secret"));
+        world
+            .apply
+            .cluster()
+            .auth
+            .user("ann")
+            .unwrap()
+            .password_hash
+            .clone()
+    });
+    assert_eq!(one, other);
+    assert!(password::verify(b"secret", &one));
+}
+
+#[test]
+fn tokens_are_revoked_before_the_view_is_published() {
+    let mut world = with_authentication();
+    let delete = Payload::AuthUserDelete(AuthUserDeleteRequest {
+        name: "ann".to_owned(),
+    });
+    assert_eq!(error_as(&mut world, "root", 4, delete), None);
+    assert!(matches!(
+        world.effects[..],
+        [
+            Effect::Tokens(TokenChange::RevokeUser(_)),
+            Effect::Published(_),
+            ..
+        ]
+    ));
+
+    let mut behind = with_authentication();
+    behind.input(Input::Install(Box::new(world.apply)));
+    assert!(matches!(
+        behind.effects[..],
+        [
+            Effect::Tokens(TokenChange::RevokeAll),
+            Effect::Published(_),
+            ..
+        ]
+    ));
+}
+
+#[test]
+fn login_without_a_secret_issues_no_token() {
+    let mut world = with_authentication();
+    for (secret, tokens) in [("", 0), ("abc", 1)] {
+        world.done(Payload::Authenticate(InternalAuthenticateRequest {
+            name: "ann".to_owned(),
+            simple_token: secret.to_owned(),
+            password: String::new(),
+        }));
+        assert_eq!(world.news().len(), tokens);
+    }
+}

@@ -1,0 +1,243 @@
+//! Permission checks: may this user make this request?
+
+use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
+use kvorum_proto::etcdserverpb::request_op::Request;
+use kvorum_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestHeader, TxnRequest};
+use kvorum_proto::ids::{LeaseId, RequestId};
+
+use super::inverted_range;
+use super::role::{RangeEnd, Right, UNBOUNDED};
+use super::store::{AuthStore, ROOT, User};
+use crate::lease::Grants;
+use crate::request_error::RequestError;
+
+/// The user on whose behalf a request is made.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Principal<'a> {
+    /// The name of the user.
+    pub name: &'a str,
+    /// The auth revision at which the user was identified; 0 for an anonymous caller. Requests for keys fail once the
+    /// store has a higher one.
+    pub revision: u64,
+}
+
+impl<'a> Principal<'a> {
+    /// A caller without credentials.
+    pub const ANONYMOUS: Self = Self {
+        name: "",
+        revision: 0,
+    };
+
+    /// The server itself, which needs no token.
+    pub const SERVER: Self = Self::lasting(ROOT);
+
+    /// A user whose identity outlasts changes to the auth store. Each request still needs its permissions.
+    pub const fn lasting(name: &'a str) -> Self {
+        Self {
+            name,
+            revision: u64::MAX,
+        }
+    }
+
+    /// The principal of a log entry.
+    pub fn from_header(header: Option<&'a RequestHeader>) -> Self {
+        header.map_or(Self::ANONYMOUS, |header| Self {
+            name: &header.username,
+            revision: header.auth_revision,
+        })
+    }
+
+    /// The header of a log entry by this principal.
+    pub fn to_header(self, id: RequestId) -> RequestHeader {
+        RequestHeader {
+            id: id.0,
+            username: self.name.to_owned(),
+            auth_revision: self.revision,
+        }
+    }
+}
+
+/// Checks the requests of one principal against one state of the store.
+///
+/// Every check passes while authentication is disabled. Otherwise it fails with `UserEmpty` for an anonymous caller,
+/// with `AuthOldRevision` if keys are involved and the principal is outdated, or with `PermissionDenied`.
+#[derive(Clone, Copy)]
+pub struct Access<'a> {
+    store: &'a AuthStore,
+    principal: Principal<'a>,
+    user: Option<&'a User>,
+}
+
+type Verdict = Result<(), RequestError>;
+
+impl AuthStore {
+    /// Returns the permission checks for `principal`.
+    pub fn access<'a>(&'a self, principal: Principal<'a>) -> Access<'a> {
+        Access {
+            store: self,
+            principal,
+            user: self.user(principal.name),
+        }
+    }
+}
+
+impl Access<'_> {
+    /// Requires any identity, even a certificate whose name is not a user.
+    pub fn check_identified(self) -> Verdict {
+        if self.store.status.enabled && self.principal.revision == 0 {
+            return Err(RequestError::UserEmpty);
+        }
+        Ok(())
+    }
+
+    /// Requires the root role. An unknown user gets `UserNotFound`.
+    pub fn check_root(self) -> Verdict {
+        match self.user {
+            _ if !self.store.status.enabled => Ok(()),
+            _ if self.principal.name.is_empty() => Err(RequestError::UserEmpty),
+            None => Err(RequestError::UserNotFound),
+            Some(user) if user.has_role(ROOT) => Ok(()),
+            Some(_) => Err(RequestError::PermissionDenied),
+        }
+    }
+
+    /// Requires READ on a key or range, given as in requests.
+    pub fn check_read(self, key: &[u8], range_end: &[u8]) -> Verdict {
+        self.check_range(Right::Read, key, range_end)
+    }
+
+    /// Requires READ on each key, or the root role.
+    pub fn check_read_each(self, keys: impl IntoIterator<Item: AsRef<[u8]>>) -> Verdict {
+        self.check_each(Right::Read, keys)
+    }
+
+    /// Requires WRITE on each key of a lease, or the root role: a lease controls the lifetime of its keys.
+    pub fn check_lease(self, id: LeaseId, grants: &Grants) -> Verdict {
+        let grant = grants.lease(id);
+        grant.map_or(Ok(()), |grant| self.check_each(Right::Write, grant.keys()))
+    }
+
+    /// Checks a request that goes through the log. Without `grants`, the keys of leases are not checked.
+    pub fn check_request(self, request: &Payload, grants: Option<&Grants>) -> Verdict {
+        if !self.store.status.enabled {
+            return Ok(());
+        }
+        let has_role = |role: &str| self.user.is_some_and(|user| user.has_role(role));
+        match request {
+            Payload::Range(range) => self.check_read(&range.key, &range.range_end),
+            Payload::Put(put) => self.check_put(put, grants),
+            Payload::DeleteRange(delete) => self.check_delete(delete),
+            Payload::Txn(txn) => self.check_txn(txn, grants),
+            Payload::LeaseRevoke(revoke) => grants.map_or(Ok(()), |grants| {
+                self.check_lease(LeaseId(revoke.id), grants)
+            }),
+            Payload::AuthUserGet(get) if get.name == self.principal.name => Ok(()),
+            Payload::AuthRoleGet(get) if has_role(&get.role) => Ok(()),
+            Payload::AuthEnable(_)
+            | Payload::AuthDisable(_)
+            | Payload::AuthUserAdd(_)
+            | Payload::AuthUserDelete(_)
+            | Payload::AuthUserGet(_)
+            | Payload::AuthUserList(_)
+            | Payload::AuthUserChangePassword(_)
+            | Payload::AuthUserGrantRole(_)
+            | Payload::AuthUserRevokeRole(_)
+            | Payload::AuthRoleAdd(_)
+            | Payload::AuthRoleDelete(_)
+            | Payload::AuthRoleGet(_)
+            | Payload::AuthRoleList(_)
+            | Payload::AuthRoleGrantPermission(_)
+            | Payload::AuthRoleRevokePermission(_) => self.check_root(),
+            // Open to all, proposed by members themselves, or checked only by the member that takes the call.
+            Payload::AuthStatus(_)
+            | Payload::Authenticate(_)
+            | Payload::Compaction(_)
+            | Payload::LeaseGrant(_)
+            | Payload::LeaseCheckpoint(_)
+            | Payload::Alarm(_)
+            | Payload::ClusterVersionSet(_)
+            | Payload::ClusterMemberAttrSet(_)
+            | Payload::DowngradeInfoSet(_)
+            | Payload::DowngradeVersionTest(_)
+            | Payload::V2(_) => Ok(()),
+        }
+    }
+
+    /// Checks all comparisons and both branches of a transaction, whichever will run.
+    pub fn check_txn(self, txn: &TxnRequest, grants: Option<&Grants>) -> Verdict {
+        for compare in &txn.compare {
+            self.check_read(&compare.key, &compare.range_end)?;
+        }
+        let mut operations = txn.success.iter().chain(&txn.failure);
+        operations.try_for_each(|operation| match &operation.request {
+            Some(Request::RequestRange(range)) => self.check_read(&range.key, &range.range_end),
+            Some(Request::RequestPut(put)) => self.check_put(put, grants),
+            Some(Request::RequestDeleteRange(delete)) => self.check_delete(delete),
+            Some(Request::RequestTxn(nested)) => self.check_txn(nested, grants),
+            None => Ok(()),
+        })
+    }
+
+    fn check_put(self, put: &PutRequest, grants: Option<&Grants>) -> Verdict {
+        self.check_range(Right::Write, &put.key, &[])?;
+        if let Some(grants) = grants {
+            self.check_lease(LeaseId(put.lease), grants)?;
+        }
+        if put.prev_kv {
+            self.check_read(&put.key, &[])?;
+        }
+        Ok(())
+    }
+
+    fn check_delete(self, delete: &DeleteRangeRequest) -> Verdict {
+        self.check_range(Right::Write, &delete.key, &delete.range_end)?;
+        if delete.prev_kv {
+            self.check_read(&delete.key, &delete.range_end)?;
+        }
+        Ok(())
+    }
+
+    fn check_each(self, right: Right, keys: impl IntoIterator<Item: AsRef<[u8]>>) -> Verdict {
+        let mut keys = keys.into_iter();
+        self.check_root()
+            .or_else(|_| keys.try_for_each(|key| self.check_range(right, key.as_ref(), &[])))
+    }
+
+    fn check_range(self, right: Right, key: &[u8], range_end: &[u8]) -> Verdict {
+        if !self.store.status.enabled {
+            return Ok(());
+        }
+        self.check_identified()?;
+        if self.principal.revision < self.store.status.revision {
+            return Err(RequestError::AuthOldRevision);
+        }
+        match self.user {
+            Some(user) if user.has_role(ROOT) || self.covers(user, right, key, range_end) => Ok(()),
+            _ => Err(RequestError::PermissionDenied),
+        }
+    }
+
+    /// Whether the user's roles together cover the range without a gap.
+    fn covers(self, user: &User, right: Right, key: &[u8], range_end: &[u8]) -> bool {
+        let roles = || {
+            user.roles
+                .iter()
+                .filter_map(|name| self.store.roles.get(name))
+        };
+        let is_bounded = range_end != UNBOUNDED;
+        if is_bounded && !range_end.is_empty() && range_end < key {
+            let ranges = roles().flat_map(|role| role.granted_ranges(right));
+            return inverted_range::is_allowed(ranges, key, range_end);
+        }
+        let mut next = key;
+        loop {
+            match roles().filter_map(|role| role.extent(right, next)).max() {
+                None => return false,
+                Some(RangeEnd::Unbounded) => return true,
+                // This also ends the check of a single key, whose `range_end` is empty.
+                Some(RangeEnd::Before(end)) if is_bounded && *range_end <= end[..] => return true,
+                Some(RangeEnd::Before(end)) => next = end,
+            }
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! Changes to users and roles. Checks come in etcd's order, and a change that fails leaves the store as it was.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kvorum_proto::authpb::Permission;
+use kvorum_proto::etcdserverpb::{
+    AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthUserAddRequest,
+    AuthUserChangePasswordRequest,
+};
+use tracing::info;
+
+use super::role::{KeyRange, Role};
+use super::store::{AuthStore, ROOT, User};
+use super::{password, permission_order};
+use crate::request_error::RequestError;
+
+type Outcome = Result<(), RequestError>;
+
+impl AuthStore {
+    pub(crate) fn enable(&mut self) -> Outcome {
+        if self.status.enabled {
+            return Ok(());
+        }
+        let root = self.user(ROOT).ok_or(RequestError::RootUserNotExist)?;
+        if !root.has_role(ROOT) {
+            return Err(RequestError::RootRoleNotExist);
+        }
+        // The only change that keeps the revision.
+        self.status.enabled = true;
+        info!("enabled authentication");
+        Ok(())
+    }
+
+    pub(crate) fn disable(&mut self) {
+        if self.status.enabled {
+            self.status.enabled = false;
+            self.status.revision += 1;
+            info!("disabled authentication");
+        }
+    }
+
+    pub(crate) fn add_user(&mut self, request: &AuthUserAddRequest) -> Outcome {
+        let name = request.name.as_str();
+        if name.is_empty() {
+            return Err(RequestError::UserEmpty);
+        }
+        if self.user(name).is_some() {
+            return Err(RequestError::UserAlreadyExist);
+        }
+        let user = User {
+            name: to_bytes(name),
+            options: Some(request.options.unwrap_or_default()),
+            ..User::default()
+        };
+        self.save_with_password(name, user, &request.password, &request.hashed_password)?;
+        info!(user_name = name, "added a user");
+        Ok(())
+    }
+
+    pub(crate) fn delete_user(&mut self, name: &str) -> Outcome {
+        self.protect_root(name == ROOT)?;
+        let removed = self.users.remove(name.as_bytes());
+        removed.ok_or(RequestError::UserNotFound)?;
+        self.status.revision += 1;
+        info!(user_name = name, "deleted a user");
+        Ok(())
+    }
+
+    pub(crate) fn change_password(&mut self, request: &AuthUserChangePasswordRequest) -> Outcome {
+        let name = request.name.as_str();
+        let user = self.copy_user(name)?;
+        self.save_with_password(name, user, &request.password, &request.hashed_password)?;
+        info!(user_name = name, "changed a password of a user");
+        Ok(())
+    }
+
+    pub(crate) fn grant_role(&mut self, name: &str, role: &str) -> Outcome {
+        let mut user = self.copy_user(name)?;
+        if role != ROOT {
+            self.role(role)?;
+        }
+        if !user.has_role(role) {
+            user.roles.push(to_bytes(role));
+            user.roles.sort();
+            self.save_user(name, user);
+            info!(
+                user_name = name,
+                added_role_name = role,
+                "granted a role to a user"
+            );
+        }
+        Ok(())
+    }
+
+    pub(crate) fn revoke_role(&mut self, name: &str, role: &str) -> Outcome {
+        self.protect_root(name == ROOT && role == ROOT)?;
+        let mut user = self.copy_user(name)?;
+        if !user.has_role(role) {
+            return Err(RequestError::RoleNotGranted);
+        }
+        user.roles.retain(|granted| granted != role.as_bytes());
+        self.save_user(name, user);
+        info!(
+            user_name = name,
+            revoked_role_name = role,
+            "revoked a role from a user"
+        );
+        Ok(())
+    }
+
+    pub(crate) fn add_role(&mut self, name: &str) -> Outcome {
+        if name.is_empty() {
+            return Err(RequestError::RoleEmpty);
+        }
+        if self.role(name).is_ok() {
+            return Err(RequestError::RoleAlreadyExist);
+        }
+        self.save_role(name, Vec::new());
+        info!(role_name = name, "created a role");
+        Ok(())
+    }
+
+    pub(crate) fn delete_role(&mut self, name: &str) -> Outcome {
+        self.protect_root(name == ROOT)?;
+        let removed = self.roles.remove(name.as_bytes());
+        removed.ok_or(RequestError::RoleNotFound)?;
+        for user in self.users.values_mut().filter(|user| user.has_role(name)) {
+            let roles = &mut Arc::make_mut(user).roles;
+            roles.retain(|granted| granted != name.as_bytes());
+        }
+        self.status.revision += 1;
+        info!(role_name = name, "deleted a role");
+        Ok(())
+    }
+
+    pub(crate) fn grant_permission(&mut self, request: &AuthRoleGrantPermissionRequest) -> Outcome {
+        let new = request.perm.as_ref();
+        let new = new.ok_or(RequestError::PermissionNotGiven)?;
+        KeyRange::of(new).ok_or(RequestError::InvalidAuthManagement)?;
+        let mut permissions = self.role(&request.name)?.permissions().to_vec();
+        // Like etcd, compare only the first permission with this key. A later one with the same range stays.
+        match permissions.iter_mut().find(|old| old.key == new.key) {
+            Some(old) if old.range_end == new.range_end => old.perm_type = new.perm_type,
+            _ => {
+                // Copied, because a slice would keep the buffer of the whole batch alive.
+                let new = Permission {
+                    perm_type: new.perm_type,
+                    key: Bytes::copy_from_slice(&new.key),
+                    range_end: Bytes::copy_from_slice(&new.range_end),
+                };
+                permission_order::insert(&mut permissions, new);
+            }
+        }
+        self.save_role(&request.name, permissions);
+        info!(
+            role_name = request.name,
+            "granted/updated a permission to a user"
+        );
+        Ok(())
+    }
+
+    pub(crate) fn revoke_permission(
+        &mut self,
+        request: &AuthRoleRevokePermissionRequest,
+    ) -> Outcome {
+        let old = self.role(&request.role)?.permissions();
+        let mut permissions = old.to_vec();
+        permissions.retain(|it| it.key != request.key || it.range_end != request.range_end);
+        if permissions.len() == old.len() {
+            return Err(RequestError::PermissionNotGranted);
+        }
+        self.save_role(&request.role, permissions);
+        info!(role_name = request.role, "revoked a permission on range");
+        Ok(())
+    }
+
+    /// Refuses a change that would leave a cluster with authentication without its administrator.
+    fn protect_root(&self, removes_root: bool) -> Outcome {
+        if self.status.enabled && removes_root {
+            return Err(RequestError::InvalidAuthManagement);
+        }
+        Ok(())
+    }
+
+    fn copy_user(&self, name: &str) -> Result<User, RequestError> {
+        self.user(name).cloned().ok_or(RequestError::UserNotFound)
+    }
+
+    fn save_with_password(
+        &mut self,
+        name: &str,
+        mut user: User,
+        plaintext: &str,
+        encoded_hash: &str,
+    ) -> Outcome {
+        user.password_hash = match user.is_passwordless() {
+            true => Bytes::new(),
+            false => password::from_entry(plaintext, encoded_hash, (name, self.status.revision))?,
+        };
+        self.save_user(name, user);
+        Ok(())
+    }
+
+    fn save_user(&mut self, name: &str, user: User) {
+        self.users.insert(to_bytes(name), Arc::new(user));
+        self.status.revision += 1;
+    }
+
+    fn save_role(&mut self, name: &str, permissions: Vec<Permission>) {
+        let role = Arc::new(Role::new(permissions));
+        self.roles.insert(to_bytes(name), role);
+        self.status.revision += 1;
+    }
+}
+
+fn to_bytes(name: &str) -> Bytes {
+    Bytes::copy_from_slice(name.as_bytes())
+}

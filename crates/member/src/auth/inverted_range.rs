@@ -1,0 +1,90 @@
+//! The permission check for a range whose end is below its start.
+//!
+//! Such a range selects no key, but the verdict still matters: it decides whether the rest of a transaction is applied,
+//! so it has to be the one that official members reach. They keep a user's ranges in a red-black tree and look for one
+//! that contains the start, skipping subtrees whose root begins at or after the end. The result depends on the shape of
+//! the tree, so this module builds the same one, by textbook insertion.
+//!
+//! Source: etcd v3.7.1 `pkg/adt/interval_tree.go` (`Contains`).
+
+use super::role::KeyRange;
+
+/// Whether official members allow `start..end`, given the user's ranges in stored order.
+pub(super) fn is_allowed(ranges: impl Iterator<Item = KeyRange>, start: &[u8], end: &[u8]) -> bool {
+    let mut tree = None;
+    for range in ranges {
+        insert(&mut tree, range);
+        paint(&mut tree, false);
+    }
+    search(&tree, start, end)
+}
+
+type Tree = Option<Box<Node>>;
+
+struct Node {
+    range: KeyRange,
+    is_red: bool,
+    /// Left, then right.
+    children: [Tree; 2],
+}
+
+fn search(tree: &Tree, start: &[u8], end: &[u8]) -> bool {
+    let Some(node) = tree else {
+        return false;
+    };
+    let [left, right] = &node.children;
+    if *start < node.range.start[..] {
+        return search(left, start, end);
+    }
+    node.range.contains(start)
+        || node.range.start[..] < *end && (search(left, start, end) || search(right, start, end))
+}
+
+fn insert(tree: &mut Tree, range: KeyRange) {
+    let Some(node) = tree else {
+        *tree = Some(Box::new(Node {
+            range,
+            is_red: true,
+            children: [None, None],
+        }));
+        return;
+    };
+    let side = usize::from(range >= node.range);
+    insert(&mut node.children[side], range);
+    let red_child = node.children[side].as_ref().filter(|child| child.is_red);
+    let Some(grandchild) = red_child.and_then(|child| child.children.iter().position(is_red))
+    else {
+        return;
+    };
+    node.is_red = true;
+    if is_red(&node.children[1 - side]) {
+        for child in &mut node.children {
+            paint(child, false);
+        }
+        return;
+    }
+    if grandchild != side {
+        rotate_up(&mut node.children[side], grandchild);
+    }
+    rotate_up(tree, side);
+    paint(tree, false);
+}
+
+/// Makes the child on `side` the root of `tree`.
+fn rotate_up(tree: &mut Tree, side: usize) {
+    let mut parent = tree.take().expect("a red node has this parent");
+    let mut child = parent.children[side].take().expect("this child is red");
+    parent.children[side] = child.children[1 - side].take();
+    child.children[1 - side] = Some(parent);
+    *tree = Some(child);
+}
+
+fn is_red(tree: &Tree) -> bool {
+    tree.as_ref().is_some_and(|node| node.is_red)
+}
+
+fn paint(tree: &mut Tree, is_red: bool) {
+    if let Some(node) = tree {
+        node.is_red = is_red;
+    }
+}

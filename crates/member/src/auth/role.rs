@@ -1,0 +1,112 @@
+//! A role: its permissions as they were granted, and the key ranges that they add up to.
+
+use bytes::Bytes;
+use kvorum_proto::authpb::{Permission, permission};
+
+/// The `range_end` that means "to the end of the key space".
+pub(super) const UNBOUNDED: &[u8] = &[0];
+
+/// The right that a request needs on a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Right {
+    Read,
+    Write,
+}
+
+/// The exclusive end of a key range.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum RangeEnd {
+    Before(Bytes),
+    Unbounded,
+}
+
+/// A half-open range of keys, ordered by start and then by end.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct KeyRange {
+    pub(super) start: Bytes,
+    pub(super) end: RangeEnd,
+}
+
+impl KeyRange {
+    /// Returns `None` for the empty keys and ranges that etcd accepted before 3.5.8. They grant nothing.
+    pub(super) fn of(permission: &Permission) -> Option<Self> {
+        let start = permission.key.clone();
+        let end = match &permission.range_end[..] {
+            [] => RangeEnd::Before([&start[..], &[0]].concat().into()),
+            UNBOUNDED => RangeEnd::Unbounded,
+            _ => RangeEnd::Before(permission.range_end.clone()),
+        };
+        let range = Self { start, end };
+        (!range.start.is_empty() && range.contains(&range.start)).then_some(range)
+    }
+
+    pub(super) fn contains(&self, key: &[u8]) -> bool {
+        self.start[..] <= *key
+            && match &self.end {
+                RangeEnd::Before(end) => *key < end[..],
+                RangeEnd::Unbounded => true,
+            }
+    }
+}
+
+/// A role. Immutable: a change builds a new one.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Role {
+    permissions: Vec<Permission>,
+    /// Sorted; no two ranges overlap or touch.
+    readable: Vec<KeyRange>,
+    writable: Vec<KeyRange>,
+}
+
+impl Role {
+    pub(super) fn new(permissions: Vec<Permission>) -> Self {
+        let mut role = Self {
+            permissions,
+            ..Self::default()
+        };
+        role.readable = merge(role.granted_ranges(Right::Read).collect());
+        role.writable = merge(role.granted_ranges(Right::Write).collect());
+        role
+    }
+
+    /// The permissions, sorted by key.
+    pub(super) fn permissions(&self) -> &[Permission] {
+        &self.permissions
+    }
+
+    /// The range of each permission that includes `right`, in stored order.
+    pub(super) fn granted_ranges(&self, right: Right) -> impl Iterator<Item = KeyRange> {
+        let exact = match right {
+            Right::Read => permission::Type::Read,
+            Right::Write => permission::Type::Write,
+        };
+        let types = [exact as i32, permission::Type::Readwrite as i32];
+        self.permissions
+            .iter()
+            .filter(move |permission| types.contains(&permission.perm_type))
+            .filter_map(KeyRange::of)
+    }
+
+    /// Returns how far `right` extends from `key` without a gap, or `None` if the role lacks it on `key`.
+    pub(super) fn extent(&self, right: Right, key: &[u8]) -> Option<&RangeEnd> {
+        let ranges = match right {
+            Right::Read => &self.readable,
+            Right::Write => &self.writable,
+        };
+        let after = ranges.partition_point(|range| range.start[..] <= *key);
+        let range = ranges[..after].last()?;
+        range.contains(key).then_some(&range.end)
+    }
+}
+
+fn merge(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
+    ranges.sort();
+    ranges.dedup_by(|next, kept| {
+        let touches = RangeEnd::Before(next.start.clone()) <= kept.end;
+        if touches && next.end > kept.end {
+            kept.end = next.end.clone();
+        }
+        touches
+    });
+    ranges
+}

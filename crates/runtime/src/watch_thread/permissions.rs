@@ -1,0 +1,52 @@
+//! Checks a watcher's permission when it is created, and again whenever users or roles change.
+
+use std::sync::Arc;
+
+use kvorum_auth::CallUser;
+use kvorum_member::apply::RequestError;
+use kvorum_member::auth::AuthStore;
+use kvorum_mvcc::watch::StreamId;
+use kvorum_proto::etcdserverpb::WatchCreateRequest;
+
+use super::Watchers;
+use crate::errors::cancel_reason;
+
+impl Watchers {
+    /// Records the stream's user if it may watch these keys. Otherwise returns the reason for the client.
+    pub(super) fn check_new_watcher(
+        &mut self,
+        stream: StreamId,
+        request: &WatchCreateRequest,
+        user: Result<CallUser, RequestError>,
+    ) -> Result<(), String> {
+        let user = user.map_err(cancel_reason)?;
+        let key = match &request.key[..] {
+            [] => &[0],
+            key => key,
+        };
+        let access = self.permissions.access(user.principal());
+        access
+            .check_read(key, &request.range_end)
+            .map_err(cancel_reason)?;
+        // Tokens are not read while authentication is disabled; the stream keeps its user through such a time.
+        if let Some(stream) = self.streams.get_mut(&stream)
+            && !user.is_anonymous()
+        {
+            stream.user = user;
+        }
+        Ok(())
+    }
+
+    pub(super) fn recheck_watchers(&mut self, permissions: Arc<AuthStore>) {
+        for (id, stream) in &self.streams {
+            let access = permissions.access(stream.user.principal());
+            if access.check_root().is_err() {
+                self.hub.cancel_denied(*id, |keys| {
+                    let verdict = access.check_read(&keys.start, keys.range_end());
+                    verdict.err().map(cancel_reason)
+                });
+            }
+        }
+        self.permissions = permissions;
+    }
+}

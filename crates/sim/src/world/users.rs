@@ -1,0 +1,220 @@
+//! An administrator who changes users and permissions under traffic, and the check that members enforce them.
+//!
+//! Writes go into the log unchecked, as official members propose them, so that apply has to deny them.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvorum_member::apply::{RequestError, Response};
+use kvorum_member::auth::{Principal, ROOT};
+use kvorum_member::consensus::Proposal;
+use kvorum_member::core::Input;
+use kvorum_proto::authpb::Permission;
+use kvorum_proto::authpb::permission::Type;
+use kvorum_proto::etcdserverpb as pb;
+use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
+use kvorum_proto::ids::RequestId;
+
+use super::node::Place;
+use super::process::{OperationId, Waiter};
+use super::rights::{self, RightsHistory};
+use super::{Event, World, wire};
+use crate::history::Change;
+use crate::random::Random;
+
+const PROPERTY: &str = "access follows the rights at each log index";
+const USERS: [&str; 2] = ["ann", "bob"];
+const ROLES: [&str; 2] = ["red", "blue"];
+/// Ranges that touch, overlap, and split the keys of some workloads.
+const RANGES: [(&str, &str); 5] = [
+    ("\0", "k03"),
+    ("k03", "registry/pods/03"),
+    ("registry/pods/03", "\0"),
+    ("b01", "m/g"),
+    ("l", "s/1"),
+];
+
+pub(super) struct Users {
+    random: Random,
+    pub(super) rights: RightsHistory,
+}
+
+impl Users {
+    pub(super) fn new(random: Random) -> Self {
+        Self {
+            random,
+            rights: RightsHistory::new(),
+        }
+    }
+
+    /// Draws a few changes. Most of them grant, so that clients get some work done.
+    fn draw_changes(&mut self) -> Vec<Payload> {
+        let random = &mut self.random;
+        let (name, role) = (
+            random.pick(&USERS).to_string(),
+            random.pick(&ROLES).to_string(),
+        );
+        let (key, range_end) = *random.pick(&RANGES);
+        let (key, range_end) = (Bytes::from(key), Bytes::from(range_end));
+        let change = match random.below(40) {
+            0 => Payload::AuthDisable(pb::AuthDisableRequest {}),
+            1 => Payload::AuthUserDelete(pb::AuthUserDeleteRequest { name }),
+            2 => Payload::AuthRoleDelete(pb::AuthRoleDeleteRequest { role }),
+            3 | 4 => Payload::AuthUserRevokeRole(pb::AuthUserRevokeRoleRequest { name, role }),
+            5..=9 => Payload::AuthRoleRevokePermission(pb::AuthRoleRevokePermissionRequest {
+                role,
+                key,
+                range_end,
+            }),
+            10..=15 => {
+                let enable = Payload::AuthEnable(pb::AuthEnableRequest {});
+                return add_user(ROOT, ROOT).chain([enable]).collect();
+            }
+            _ => {
+                let types = [Type::Read, Type::Write, Type::Readwrite, Type::Readwrite];
+                let perm_type = *random.pick(&types) as i32;
+                let grant = Payload::AuthRoleGrantPermission(pb::AuthRoleGrantPermissionRequest {
+                    name: role.clone(),
+                    perm: Some(Permission {
+                        perm_type,
+                        key,
+                        range_end,
+                    }),
+                });
+                return add_user(&name, &role).chain([grant]).collect();
+            }
+        };
+        vec![change]
+    }
+}
+
+fn add_user(user: &str, role: &str) -> impl Iterator<Item = Payload> {
+    let (user, role) = (user.to_owned(), role.to_owned());
+    let add = pb::AuthUserAddRequest {
+        name: user.clone(),
+        ..Default::default()
+    };
+    [
+        Payload::AuthUserAdd(add),
+        Payload::AuthRoleAdd(pb::AuthRoleAddRequest { name: role.clone() }),
+        Payload::AuthUserGrantRole(pb::AuthUserGrantRoleRequest { user, role }),
+    ]
+    .into_iter()
+}
+
+impl World {
+    pub(super) fn administer(&mut self) {
+        if self.is_resting {
+            return;
+        }
+        let pause = Duration::from_millis(self.users.random.between(10, 1_000));
+        self.plan(pause, Event::Administer);
+        let place = self.users.random.below(self.nodes.len() as u64) as Place;
+        let is_serving = self.serving(place).is_some();
+        let Some(process) = self.nodes[place].process.as_mut().filter(|_| is_serving) else {
+            return;
+        };
+        let is_impostor = self.users.random.chance(1, 10);
+        let principal = Principal::lasting(if is_impostor { USERS[0] } else { ROOT });
+        for change in self.users.draw_changes() {
+            let id = process.next_request();
+            self.log.line(self.now, || {
+                format!("member {place}: {} proposes {change:?}", principal.name)
+            });
+            let data = wire::entry_with(principal.to_header(id), change);
+            process.proposed.insert(id, Waiter::Administrator);
+            process
+                .core
+                .input(Input::Propose(vec![Proposal { id, data }]));
+        }
+    }
+
+    /// The user of a request, as the member at `place` identifies it. The world's own requests come from root.
+    pub(super) fn principal(&self, place: Place, operation: OperationId) -> Principal<'static> {
+        let client = self.history.operations[operation].client as usize;
+        match self.nodes[place]
+            .process
+            .as_ref()
+            .filter(|_| self.mix.has_users)
+        {
+            None => Principal::ANONYMOUS,
+            Some(_) if self.is_resting || !self.clients[client].acts => Principal::SERVER,
+            Some(process) => Principal {
+                name: USERS[client % USERS.len()],
+                revision: process.view.cluster.auth.status().revision,
+            },
+        }
+    }
+
+    /// Checks a read as the server does, and compares the verdict with the model's.
+    pub(super) fn authorize_read(
+        &mut self,
+        place: Place,
+        operation: OperationId,
+        range: &pb::RangeRequest,
+    ) -> Result<(), RequestError> {
+        let Some(process) = &self.nodes[place].process else {
+            return Ok(());
+        };
+        let (view, principal) = (&process.view, self.principal(place, operation));
+        let access = view.cluster.auth.access(principal);
+        let verdict = access.check_read(&range.key, &range.range_end);
+        let rights = self.users.rights.at(view.applied);
+        let keys = rights::keys(&range.key, &range.range_end);
+        if verdict.is_ok() != rights.allow(&principal.to_header(RequestId(0)), Type::Read, &keys) {
+            let story = format!("member {place}: {principal:?} reads {keys:?}: {verdict:?}");
+            self.violated(PROPERTY, story);
+        } else if verdict.is_err() {
+            self.count("reads denied");
+        } else if rights.enabled && !rights.is_root(principal.name) {
+            self.count("reads allowed by a role");
+        }
+        verdict
+    }
+
+    /// Compares the result of a write with the model's verdict.
+    pub(super) fn judge_write_access(
+        &mut self,
+        id: RequestId,
+        result: &Result<Response, RequestError>,
+    ) {
+        match result {
+            Ok(_) => {}
+            Err(RequestError::PermissionDenied) => self.count("writes denied"),
+            Err(RequestError::AuthOldRevision) => {
+                self.count("writes denied by an old auth revision");
+            }
+            Err(_) => return,
+        }
+        if self.users.rights.verdicts.remove(&id) == Some(result.is_err()) {
+            self.violated(PROPERTY, format!("request {id} ended with {result:?}"));
+        }
+    }
+
+    /// No member may show the value of a denied put, whether or not a client waited for it.
+    pub(super) fn judge_published_values(&mut self, changes: &[Change]) {
+        for change in changes {
+            if let Change::Put(pair) = change
+                && self.users.rights.denied_values.contains(&pair.value)
+            {
+                self.violated(PROPERTY, format!("a denied put has written {pair:?}"));
+            }
+        }
+    }
+
+    /// A member has made exactly the changes to users that the model has made.
+    pub(super) fn judge_auth_status(&mut self, place: Place) {
+        let Some(process) = &self.nodes[place].process else {
+            return;
+        };
+        let status = process.view.cluster.auth.status();
+        let rights = self.users.rights.at(process.view.applied);
+        let expected = (rights.enabled, rights.revision);
+        if (status.enabled, status.revision) != expected {
+            self.violated(
+                PROPERTY,
+                format!("member {place} has {status:?}, not {expected:?}"),
+            );
+        }
+    }
+}
