@@ -48,6 +48,11 @@ impl Alarms {
             .collect()
     }
 
+    /// Whether this member has this alarm.
+    pub fn contains(&self, member: MemberId, kind: i32) -> bool {
+        self.raised.contains(&(kind, member))
+    }
+
     /// Whether any member has this alarm.
     pub fn is_raised(&self, kind: AlarmType) -> bool {
         let kind = kind as i32;

@@ -13,6 +13,7 @@ pub mod cluster;
 pub mod consensus;
 pub mod core;
 pub mod disk_space;
+pub mod divergence;
 pub mod lease;
 pub mod official;
 pub mod quota;

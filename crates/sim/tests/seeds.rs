@@ -50,6 +50,7 @@ const FLOOR: &[(&str, u64)] = &[
     ("deaths during the installation of a snapshot", 100),
     ("deaths while a snapshot comes in", 80),
     ("deaths while a snapshot goes out", 40),
+    ("digest audits passed", 10_000),
     ("disk calls failed", 100),
     ("disk calls refused by a full disk", 100),
     ("disk jobs hung", 100),

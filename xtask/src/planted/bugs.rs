@@ -419,6 +419,15 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
+        name: "the digest of an entry covers its reply",
+        file: "member/src/apply/entry_digest.rs",
+        drill: None,
+        change: (
+            "let mut state = log;",
+            "let mut state = if BUG { mix(log, effects.len() as u64) } else { log };",
+        ),
+    },
+    Bug {
         name: "a copy takes the changes of one file for those of another",
         file: "mvcc/src/segment_image.rs",
         drill: None,

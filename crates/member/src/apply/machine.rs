@@ -13,6 +13,7 @@ use kvorum_storage::checkpoint::Listed;
 use prost::Message as _;
 
 use super::compaction::{self, Removal};
+use super::entry_digest::Subject;
 use super::response::Range;
 use super::state::State;
 use super::{
@@ -299,11 +300,13 @@ impl Apply {
         }
         let kind = entry.r#type.unwrap_or_default();
         let (term, data) = (Term(entry.term()), entry.data.unwrap_or_default());
+        let (mut subject, first_effect) = (Subject::Empty, effects.len());
         let (id, result) = match EntryType::try_from(kind) {
             // What a leader begins its term with.
             Ok(EntryType::EntryNormal) if data.is_empty() => (RequestId(0), None),
             Ok(EntryType::EntryNormal) => {
                 let request = decode(data, &mut self.spare_txn)?;
+                subject = Subject::of(request.payload.as_ref());
                 let in_header = || request.header.as_ref().map_or(0, |header| header.id);
                 let id = RequestId(if request.id == 0 {
                     in_header()
@@ -320,6 +323,7 @@ impl Apply {
                 let change = raftpb::ConfChange::decode(data)
                     .map_err(|error| format!("configuration change does not decode: {error}"))?;
                 let id = RequestId(change.id());
+                subject = Subject::Member(MemberId(change.node_id()));
                 let this = self.local.member;
                 (
                     id,
@@ -335,6 +339,8 @@ impl Apply {
         }
         self.state.applied = LogIndex(index);
         self.state.term = term;
+        self.state
+            .record_digest(id, subject, &effects[first_effect..]);
         Ok(())
     }
 

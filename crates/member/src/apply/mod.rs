@@ -33,6 +33,7 @@ mod delete_range;
 mod digest;
 mod earlier;
 mod effect;
+mod entry_digest;
 mod lease;
 mod machine;
 mod put;

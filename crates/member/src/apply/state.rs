@@ -6,6 +6,7 @@ use kvorum_mvcc::{EventBatch, Interval, Store};
 use kvorum_proto::ids::{LogIndex, Term};
 
 use super::writer::Writer;
+use crate::divergence::Trail;
 use crate::lease::Grants;
 use crate::read_view::{ClusterState, ReadView};
 
@@ -17,6 +18,8 @@ pub(super) struct State {
     cluster: Arc<ClusterState>,
     pub(super) applied: LogIndex,
     pub(super) term: Term,
+    /// Not replicated, but replaced together with the state that it describes.
+    pub(super) trail: Trail,
 }
 
 impl State {
@@ -34,6 +37,7 @@ impl State {
             cluster,
             applied,
             term,
+            trail: Trail::new(applied),
         }
     }
 

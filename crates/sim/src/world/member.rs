@@ -239,6 +239,7 @@ impl World {
         process.view = view;
         self.agree(place, applied.0, applied.1);
         self.judge_auth_status(place);
+        self.check_digests(place, applied.0, applied.1);
         match history {
             Ok(history) => {
                 for batch in &history.batches {

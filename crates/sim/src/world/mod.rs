@@ -13,6 +13,7 @@ mod agreed;
 mod backup;
 mod client;
 mod comeback;
+mod digests;
 mod disturb;
 mod drill;
 mod faults;
@@ -48,6 +49,7 @@ use crate::random::Random;
 use crate::workload::Kind;
 use agreed::Agreed;
 use client::Client;
+use digests::Digests;
 pub use drill::Drill;
 use drill::Drilling;
 pub use faults::{FAULTS, Pairs, STORMS};
@@ -85,6 +87,7 @@ pub struct World {
     transfers: BTreeMap<TransferId, Transfer>,
     transfers_begun: TransferId,
     agreed: Agreed,
+    digests: Digests,
     operator: Operator,
     users: Users,
     disturbances: u64,
@@ -332,6 +335,7 @@ impl World {
             transfers: BTreeMap::new(),
             transfers_begun: 0,
             agreed: Agreed::default(),
+            digests: Digests::default(),
             operator: Operator::default(),
             users: Users::new(root.split("users")),
             disturbances: 0,

@@ -1,0 +1,97 @@
+//! The digest of one applied entry.
+//!
+//! It covers the records that the entry wrote, the revision, and the resulting state of the entry's [`Subject`]. It must be
+//! equal on all healthy members, including those whose state came from different official members; see
+//! `docs/design/digest.md`. Any change here needs a new [`DIGEST_SCHEME`](crate::divergence::DIGEST_SCHEME).
+
+use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
+use kvorum_proto::ids::{LeaseId, MemberId, RequestId};
+
+use super::state::State;
+use super::{Apply, Effect};
+use crate::consensus::FOUNDING_TERM;
+use crate::divergence::{Sums, Trail};
+
+/// The part of the state that an entry is about, apart from keys.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Subject {
+    /// The entry is empty. Two unrelated logs may both have it at one index, so its digest covers no state.
+    Empty,
+    KeysOnly,
+    Compaction,
+    Lease(LeaseId),
+    Alarm(MemberId, i32),
+    Member(MemberId),
+}
+
+impl Subject {
+    pub(super) fn of(request: Option<&Payload>) -> Self {
+        match request {
+            Some(Payload::Compaction(_)) => Self::Compaction,
+            Some(Payload::LeaseGrant(grant)) => Self::Lease(LeaseId(grant.id)),
+            Some(Payload::LeaseRevoke(revoke)) => Self::Lease(LeaseId(revoke.id)),
+            Some(Payload::Alarm(alarm)) => Self::Alarm(MemberId(alarm.member_id), alarm.alarm),
+            _ => Self::KeysOnly,
+        }
+    }
+}
+
+impl Apply {
+    /// The digests of the most recently applied entries.
+    pub fn trail(&self) -> &Trail {
+        &self.state.trail
+    }
+}
+
+impl State {
+    /// Adds the entry that was just applied to the trail. `effects` are those of this entry alone.
+    #[inline(never)] // Keeps the cost visible in profiles.
+    pub(super) fn record_digest(&mut self, id: RequestId, subject: Subject, effects: &[Effect]) {
+        // Each member writes its founding entries itself, so they are not replicated.
+        if self.term.0 <= FOUNDING_TERM {
+            return self.trail.push(Sums::default());
+        }
+        let log = [self.applied.0, self.term.0, id.0].into_iter().fold(0, mix);
+        let mut state = log;
+        if let Some(outcome) = self.outcome(subject) {
+            state = mix(mix(state, outcome), self.store.current_revision() as u64);
+        }
+        for effect in effects {
+            if let Effect::Events(batch) = effect {
+                for event in &batch.events[..] {
+                    state = mix(state, crc32c::crc32c(event.record.encoded()).into());
+                }
+            }
+        }
+        self.trail.push(Sums {
+            log: log as u32,
+            state: state as u32,
+        });
+    }
+
+    /// The state of the subject after the entry. Whether the entry *changed* it does not count: revoking a lease that only
+    /// one member still had makes the members equal.
+    fn outcome(&self, subject: Subject) -> Option<u64> {
+        Some(match subject {
+            Subject::Empty => return None,
+            Subject::KeysOnly => 0,
+            Subject::Compaction => self.store.compact_revision() as u64,
+            Subject::Lease(id) => 1 + u64::from(self.grants.lease(id).is_some()),
+            Subject::Alarm(member, kind) => {
+                1 + u64::from(self.cluster().alarms.contains(member, kind))
+            }
+            Subject::Member(id) => {
+                let member = self.cluster().roster.member(id);
+                member.map_or(1, |member| 2 + u64::from(member.is_learner))
+            }
+        })
+    }
+}
+
+/// Folds a number into a sum. Unlike a CRC it is not linear, so equal errors in two entries do not cancel out in a span.
+fn mix(sum: u64, number: u64) -> u64 {
+    /// 2^64 divided by the golden ratio.
+    const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+    let product = (sum ^ number).wrapping_mul(MULTIPLIER);
+    product ^ (product >> 32)
+}

@@ -1,0 +1,222 @@
+//! Compares a member's trail with those of its peers.
+//!
+//! The shell calls [`Audit::begin_round`], sends the questions, passes each answer to [`Audit::answer`] until that has no
+//! further question, and then acts on [`Audit::end_round`]. Any question may stay unanswered.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kvorum_proto::ids::{LogIndex, MemberId, Moment};
+
+use super::trail::{EntrySpan, SpanDigest, TRAIL_ENTRIES_MAX, Trail};
+use super::vote::{Tally, tally};
+use crate::cluster::Roster;
+
+/// How long members may differ without a majority before the whole cluster counts as corrupt.
+pub const MAJORITY_WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// How long a dispute waits for more digests before HashKV is asked to decide it.
+const HASH_DELAY: Duration = Duration::from_secs(1);
+
+/// Minimum interval between two votes by HashKV, which reads the whole store on every member.
+const HASH_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Entries in one question. The oldest part of a full trail is left out, since it is gone when the answer arrives.
+const QUESTION_ENTRIES_MAX: u64 = TRAIL_ENTRIES_MAX as u64 / 4 * 3;
+
+/// A peer's answer to a question about a span.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// The digest of the part of the span that the peer has.
+    Digest(SpanDigest),
+    /// The peer knows that it has diverged, so its earlier answers no longer count.
+    Diverged,
+}
+
+/// The outcome of a round in which members differ at an entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Finding {
+    /// The majority has another digest than this member.
+    Outvoted,
+    /// This member is in the majority, and these peers are not. They find that out themselves.
+    PeersOutvoted(Vec<MemberId>),
+    /// Too few voters have a digest of the entry. The shell should hold a vote by HashKV, which official members take part
+    /// in, and call [`Audit::settle`] if this member wins it.
+    NeedsHashes,
+    /// There has been no majority for [`MAJORITY_WAIT_MAX`]. Reported in every round until [`Audit::settle`] is called.
+    NoMajority,
+}
+
+/// An entry for which members have different digests.
+#[derive(Clone, Debug)]
+pub struct Dispute {
+    /// The entry.
+    pub index: LogIndex,
+    /// The state sum of each member that has reported one. Kept here because trails may move past the entry.
+    pub digests: BTreeMap<MemberId, u32>,
+    log_sum: u32,
+    /// The end of the round that found it.
+    since: Option<Moment>,
+}
+
+/// The progress of the comparison with one peer.
+#[derive(Debug, Default)]
+struct Progress {
+    /// Entries up to here are equal, or cannot be compared.
+    checked: LogIndex,
+    /// While bisecting: an entry after `checked` and up to here differs.
+    differs_by: Option<LogIndex>,
+    asked: Option<EntrySpan>,
+}
+
+/// One member's side of the comparison. A member judges only itself.
+#[derive(Debug)]
+pub struct Audit {
+    local: MemberId,
+    /// The origin of the trail that `dispute` is about.
+    origin: LogIndex,
+    peers: BTreeMap<MemberId, Progress>,
+    dispute: Option<Dispute>,
+    next_hashes: Moment,
+    verified: LogIndex,
+}
+
+impl Audit {
+    /// An audit of this member that has compared nothing yet.
+    pub fn new(local: MemberId) -> Self {
+        Self {
+            local,
+            origin: LogIndex(0),
+            peers: BTreeMap::new(),
+            dispute: None,
+            next_hashes: Moment::default(),
+            verified: LogIndex(0),
+        }
+    }
+
+    /// The newest entry for which a peer had the same digest; 0 if there is none.
+    pub fn verified(&self) -> LogIndex {
+        self.verified
+    }
+
+    /// Returns the first question for each peer. An idle cluster has none.
+    pub fn begin_round(&mut self, trail: &Trail, roster: &Roster) -> Vec<(MemberId, EntrySpan)> {
+        self.follow(trail);
+        self.peers.retain(|id, _| roster.member(*id).is_some());
+        let disputed = self.dispute.as_ref().map(|it| EntrySpan::single(it.index));
+        let last = trail.last();
+        let too_old = last.0.saturating_sub(QUESTION_ENTRIES_MAX);
+        let mut questions = Vec::new();
+        for peer in roster.members().filter(|peer| peer.id() != self.local) {
+            let progress = self.peers.entry(peer.id()).or_default();
+            let first = LogIndex(progress.checked.0.max(too_old) + 1);
+            let unchecked = trail.digest(EntrySpan { first, last });
+            progress.differs_by = None;
+            progress.asked = disputed.or(unchecked.map(|digest| digest.span));
+            questions.extend(progress.asked.map(|span| (peer.id(), span)));
+        }
+        questions
+    }
+
+    /// Takes a peer's answer, and returns the next question for that peer while a difference is being narrowed down.
+    pub fn answer(&mut self, trail: &Trail, peer: MemberId, answer: Answer) -> Option<EntrySpan> {
+        self.follow(trail);
+        let progress = self.peers.get_mut(&peer)?;
+        let asked = progress.asked.take()?;
+        let Answer::Digest(SpanDigest { span, sums: theirs }) = answer else {
+            progress.checked = trail.last();
+            self.dispute.as_mut()?.digests.remove(&peer);
+            return None;
+        };
+        if asked.intersection(span) != Some(span) {
+            return None;
+        }
+        if let Some(dispute) = &mut self.dispute
+            && span == EntrySpan::single(dispute.index)
+            && theirs.log == dispute.log_sum
+        {
+            dispute.digests.insert(peer, theirs.state);
+            return None;
+        }
+        let ours = trail.digest(span).filter(|ours| ours.span == span)?.sums;
+        if ours.log != theirs.log {
+            // The peer was restored or forced into a new cluster, and has kept its IDs.
+            progress.checked = span.last;
+            return None;
+        }
+        if ours.state == theirs.state {
+            progress.checked = span.last;
+            self.verified = self.verified.max(span.last);
+        } else if span.first < span.last {
+            progress.checked = LogIndex(span.first.0 - 1);
+            progress.differs_by = Some(span.last);
+        } else {
+            if self.dispute.as_ref().is_none_or(|it| span.first < it.index) {
+                self.dispute = Some(Dispute {
+                    index: span.first,
+                    digests: [(self.local, ours.state), (peer, theirs.state)].into(),
+                    log_sum: ours.log,
+                    since: None,
+                });
+            }
+            return None;
+        }
+        let first = LogIndex(progress.checked.0 + 1);
+        let end = progress.differs_by.filter(|end| first <= *end)?;
+        let last = LogIndex(first.0.midpoint(end.0));
+        progress.asked = Some(EntrySpan { first, last });
+        progress.asked
+    }
+
+    /// Counts the votes on the disputed entry, if there is one, and returns what the shell has to act on.
+    pub fn end_round(
+        &mut self,
+        trail: &Trail,
+        roster: &Roster,
+        now: Moment,
+    ) -> Option<(Finding, Dispute)> {
+        self.follow(trail);
+        let dispute = self.dispute.as_mut()?;
+        let age = now.since(*dispute.since.get_or_insert(now));
+        let dispute = dispute.clone();
+        let finding = match tally(roster, &dispute.digests) {
+            Tally::Majority { outvoted } if outvoted.contains(&self.local) => Finding::Outvoted,
+            Tally::Majority { outvoted } if !outvoted.is_empty() => {
+                self.settle(trail);
+                Finding::PeersOutvoted(outvoted)
+            }
+            // The peer that differed has given in or was removed.
+            Tally::Majority { .. } | Tally::TooFew => {
+                self.settle(trail);
+                return None;
+            }
+            Tally::Split if age >= HASH_DELAY && now >= self.next_hashes => {
+                self.next_hashes = now + HASH_INTERVAL;
+                Finding::NeedsHashes
+            }
+            Tally::Split if age >= MAJORITY_WAIT_MAX => Finding::NoMajority,
+            Tally::Split => return None,
+        };
+        Some((finding, dispute))
+    }
+
+    /// Ends the dispute. Peers that differed are compared again from the next entry that is applied.
+    pub fn settle(&mut self, trail: &Trail) {
+        let Some(Dispute { digests, .. }) = self.dispute.take() else {
+            return;
+        };
+        let ours = digests.get(&self.local);
+        for (peer, progress) in &mut self.peers {
+            if digests.get(peer).is_some_and(|theirs| Some(theirs) != ours) {
+                progress.checked = trail.last();
+            }
+        }
+    }
+
+    /// Drops a dispute about a state that a snapshot has replaced.
+    fn follow(&mut self, trail: &Trail) {
+        if std::mem::replace(&mut self.origin, trail.origin()) != trail.origin() {
+            self.dispute = None;
+        }
+    }
+}

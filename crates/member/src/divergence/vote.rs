@@ -1,0 +1,48 @@
+//! Decides which members are wrong when their digests or hashes differ.
+
+use std::collections::BTreeMap;
+
+use kvorum_proto::ids::MemberId;
+
+use crate::cluster::Roster;
+
+/// The result of a vote.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Tally {
+    /// More than half of all voters reported the same value.
+    Majority {
+        /// The members that reported another one, learners included. Empty if all agree.
+        outvoted: Vec<MemberId>,
+    },
+    /// The values differ, and none has a majority.
+    Split,
+    /// The values are equal, but too few voters reported one.
+    TooFew,
+}
+
+/// Counts the values that members reported. A majority is one of *all* voters, including those that reported nothing:
+/// two of five members may share a bug. Values of removed members are ignored.
+pub fn tally<T: Eq>(roster: &Roster, values: &BTreeMap<MemberId, T>) -> Tally {
+    let reported = || {
+        values
+            .iter()
+            .filter(|(id, _)| roster.member(**id).is_some())
+    };
+    let dissenters = |value: &T| -> Vec<MemberId> {
+        let others = reported().filter(|(_, other)| *other != value);
+        others.map(|(id, _)| *id).collect()
+    };
+    let has_majority = |value: &T| {
+        let voters = roster.voters();
+        let votes = voters.filter(|voter| values.get(&voter.id()) == Some(value));
+        votes.count() > roster.voters().count() / 2
+    };
+    if let Some((_, value)) = reported().find(|(_, value)| has_majority(value)) {
+        let outvoted = dissenters(value);
+        return Tally::Majority { outvoted };
+    }
+    match reported().next() {
+        Some((_, value)) if !dissenters(value).is_empty() => Tally::Split,
+        _ => Tally::TooFew,
+    }
+}

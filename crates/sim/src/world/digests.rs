@@ -1,0 +1,72 @@
+//! Checks that the digest per entry raises no false alarm. It draws no random numbers, so it does not change a run.
+
+use std::collections::BTreeMap;
+
+use kvorum_member::divergence::{Answer, Audit, EntrySpan, Sums};
+use kvorum_proto::ids::LogIndex;
+
+use super::World;
+use super::node::Place;
+
+/// A member audits its peers once in this many entries.
+const ENTRIES_PER_AUDIT: u64 = 32;
+
+const NO_FALSE_ALARM: &str = "healthy members have equal digests";
+
+#[derive(Default)]
+pub(super) struct Digests {
+    /// The digest of each entry on the first member that applied it.
+    first_seen: BTreeMap<LogIndex, Sums>,
+    /// The audit of each process, by its boot number.
+    audits: BTreeMap<u64, Audit>,
+}
+
+impl World {
+    /// Checks the digests of the entries after `from` and up to `to`, which a member has just applied.
+    pub(super) fn check_digests(&mut self, place: Place, from: LogIndex, to: LogIndex) {
+        let Some(process) = &self.nodes[place].process else {
+            return;
+        };
+        let trail = process.core.apply().trail();
+        for index in (from.0 + 1..=to.0).map(LogIndex) {
+            // Entries that a snapshot replaced have no digest.
+            if let Some(digest) = trail.digest(EntrySpan::single(index))
+                && *self.digests.first_seen.entry(index).or_insert(digest.sums) != digest.sums
+            {
+                let story = format!("member {place} differs at entry {index}");
+                return self.violated(NO_FALSE_ALARM, story);
+            }
+        }
+        if from.0 / ENTRIES_PER_AUDIT != to.0 / ENTRIES_PER_AUDIT {
+            self.audit(place);
+        }
+    }
+
+    /// Runs one round of the server's audit against the members that are up.
+    fn audit(&mut self, place: Place) {
+        let node = &self.nodes[place];
+        let Some(process) = &node.process else {
+            return;
+        };
+        let apply = process.core.apply();
+        let (trail, roster) = (apply.trail(), &apply.cluster().roster);
+        let audit = self.digests.audits.entry(process.boot);
+        let audit = audit.or_insert_with(|| Audit::new(node.id));
+        let verified = audit.verified();
+        for (peer, span) in audit.begin_round(trail, roster) {
+            let other = self.nodes.iter().find(|other| other.id == peer);
+            let other = other.and_then(|other| other.process.as_ref());
+            if let Some(digest) = other.and_then(|other| other.core.apply().trail().digest(span))
+                && audit.answer(trail, peer, Answer::Digest(digest)).is_some()
+            {
+                let story = format!("member {place} differs from {peer} in {span:?}");
+                return self.violated(NO_FALSE_ALARM, story);
+            }
+        }
+        if let Some(finding) = audit.end_round(trail, roster, self.now) {
+            self.violated(NO_FALSE_ALARM, format!("member {place}: {finding:?}"));
+        } else if audit.verified() > verified {
+            self.count("digest audits passed");
+        }
+    }
+}

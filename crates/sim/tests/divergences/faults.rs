@@ -1,0 +1,116 @@
+//! The ways in which a member is made to diverge. All start from the key `k` with the value `v`, attached to lease 1.
+
+use kvorum_member::cluster::Change;
+use kvorum_proto::etcdserverpb::alarm_request::AlarmAction;
+use kvorum_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
+use kvorum_proto::etcdserverpb::request_op::Request;
+use kvorum_proto::etcdserverpb::{
+    AlarmRequest, AlarmType, CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest,
+    LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
+
+use crate::replicas::{Damage, Step, add_member, id_of};
+
+pub(crate) enum Fault {
+    /// The member applies this instead of the entry.
+    Misapplied(Step),
+    /// The member restarted with a damaged state some time before the entry, which is the first to depend on the damage.
+    Dormant(Damage),
+}
+
+/// Each kind of divergence: its name, the entry at which it has to be found, and its cause.
+#[rustfmt::skip]
+pub(crate) fn all() -> Vec<(&'static str, Step, Fault)> {
+    let skipped = || Fault::Misapplied(Step::request(Payload::Txn(TxnRequest::default())));
+    let key = |change| Fault::Dormant(Damage::Key(change));
+    let metadata = |change| Fault::Dormant(Damage::Metadata(change));
+    vec![
+        ("skipped put", put("k", "w", 0), skipped()),
+        ("skipped delete", delete("k", ""), skipped()),
+        ("skipped grant", grant(2), skipped()),
+        ("skipped revoke", revoke(1), skipped()),
+        ("skipped alarm", alarm(), skipped()),
+        ("other value", put("k", "w", 0), Fault::Misapplied(put("k", "x", 0))),
+        ("other key", put("m", "w", 0), Fault::Misapplied(put("n", "w", 0))),
+        ("lease attached on one member", put("m", "w", 0), Fault::Misapplied(put("m", "w", 1))),
+        ("other branch", put_if("k", "v"), Fault::Misapplied(put_if("k", "w"))),
+        ("other compaction", compact(2), Fault::Misapplied(compact(1))),
+        ("learner added as voter", add_member(8, true), Fault::Misapplied(add_member(8, false))),
+        ("range delete misses a key", delete("k", "l"), key(|pair| pair.key = "j".into())),
+        ("changed value", put_if("k", "v"), key(|pair| pair.value = "x".into())),
+        ("changed version", put("k", "w", 0), key(|pair| pair.version += 1)),
+        ("changed create revision", put("k", "w", 0), key(|pair| pair.create_revision -= 1)),
+        ("detached key", revoke(1), key(|pair| pair.lease = 0)),
+        ("lost lease", put("m", "w", 1), metadata(|state| state.leases.retain(|it| it.id != 1))),
+        ("stray removal", add_member(8, true), metadata(|state| state.cluster.roster.apply(Change::Remove(id_of(8))))),
+    ]
+}
+
+fn put_request(key: &str, value: &str, lease: i64) -> PutRequest {
+    PutRequest {
+        key: key.to_owned().into(),
+        value: value.to_owned().into(),
+        lease,
+        ..PutRequest::default()
+    }
+}
+
+pub(crate) fn put(key: &str, value: &str, lease: i64) -> Step {
+    Step::request(Payload::Put(put_request(key, value, lease)))
+}
+
+/// Writes the key if it has this value, and reads it otherwise.
+pub(crate) fn put_if(key: &str, value: &str) -> Step {
+    let only = |request| {
+        vec![RequestOp {
+            request: Some(request),
+        }]
+    };
+    let read = RangeRequest {
+        key: key.to_owned().into(),
+        ..RangeRequest::default()
+    };
+    Step::request(Payload::Txn(TxnRequest {
+        compare: vec![Compare {
+            key: key.to_owned().into(),
+            target: CompareTarget::Value as i32,
+            target_union: Some(TargetUnion::Value(value.to_owned().into())),
+            ..Compare::default()
+        }],
+        success: only(Request::RequestPut(put_request(key, "swapped", 0))),
+        failure: only(Request::RequestRange(read)),
+    }))
+}
+
+pub(crate) fn delete(key: &str, range_end: &str) -> Step {
+    Step::request(Payload::DeleteRange(DeleteRangeRequest {
+        key: key.to_owned().into(),
+        range_end: range_end.to_owned().into(),
+        prev_kv: true,
+    }))
+}
+
+pub(crate) fn grant(id: i64) -> Step {
+    Step::request(Payload::LeaseGrant(LeaseGrantRequest { ttl: 60, id }))
+}
+
+pub(crate) fn revoke(id: i64) -> Step {
+    Step::request(Payload::LeaseRevoke(LeaseRevokeRequest { id }))
+}
+
+pub(crate) fn compact(revision: i64) -> Step {
+    let physical = true;
+    Step::request(Payload::Compaction(CompactionRequest {
+        revision,
+        physical,
+    }))
+}
+
+pub(crate) fn alarm() -> Step {
+    Step::request(Payload::Alarm(AlarmRequest {
+        action: AlarmAction::Activate as i32,
+        member_id: 1,
+        alarm: AlarmType::Nospace as i32,
+    }))
+}

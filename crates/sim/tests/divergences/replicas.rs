@@ -1,0 +1,280 @@
+//! Members that apply one log and audit each other, without consensus or disks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use kvorum_member::apply::{Apply, Effect, Input, Local};
+use kvorum_member::backend::import::Imported;
+use kvorum_member::cluster::{Change, Member, Roster};
+use kvorum_member::divergence::{Answer, Audit, Finding};
+use kvorum_mvcc::Store;
+use kvorum_proto::etcdserverpb::InternalRaftRequest;
+use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
+use kvorum_proto::ids::{LogIndex, MemberId, Moment, RequestId};
+use kvorum_proto::leasepb::Lease;
+use kvorum_proto::mvccpb::KeyValue;
+use kvorum_proto::raftpb::{Entry, EntryType};
+use kvorum_sim::random::Random;
+use prost::Message as _;
+
+/// Virtual time between two rounds.
+pub(crate) const ROUND: Duration = Duration::from_millis(500);
+
+/// The content of a log entry.
+#[derive(Clone)]
+pub(crate) enum Step {
+    Empty,
+    Request(Box<Payload>),
+    Membership(Box<Change>),
+}
+
+impl Step {
+    pub(crate) fn request(payload: Payload) -> Self {
+        Self::Request(Box::new(payload))
+    }
+
+    pub(crate) fn membership(change: Change) -> Self {
+        Self::Membership(Box::new(change))
+    }
+}
+
+/// Damage to a state while it is loaded.
+#[derive(Clone, Copy)]
+pub(crate) enum Damage {
+    None,
+    /// Applied to every put of the key `k`.
+    Key(fn(&mut KeyValue)),
+    Metadata(fn(&mut Imported)),
+}
+
+pub(crate) struct Replica {
+    pub(crate) apply: Apply,
+    pub(crate) audit: Audit,
+    /// Its copy of the log. A bug in apply is simulated by an entry with other content under the same request ID.
+    pub(crate) log: Vec<Step>,
+    /// Added to request IDs. Members that differ here have unrelated logs.
+    pub(crate) history: u64,
+    /// False for an official member, and for one that is down.
+    pub(crate) has_digests: bool,
+    pub(crate) findings: Vec<(Finding, LogIndex)>,
+}
+
+pub(crate) fn id_of(place: usize) -> MemberId {
+    MemberId(place as u64 + 1)
+}
+
+pub(crate) fn add_member(place: usize, is_learner: bool) -> Step {
+    let urls = vec![format!("http://member-{place}")];
+    Step::membership(Change::Add(Member::new(id_of(place), urls, is_learner)))
+}
+
+impl Replica {
+    /// Applies up to `count` more entries of its log as one batch.
+    pub(crate) fn advance(&mut self, count: usize) {
+        let applied = self.apply.applied().0;
+        let steps = (applied + 1..).zip(&self.log[applied as usize..]);
+        let entries = steps
+            .take(count)
+            .map(|(index, step)| self.entry(index, step));
+        let entries = entries.collect();
+        self.apply.input(Input::Committed(entries));
+        self.apply.input(Input::CompactStep { records_max: 3 });
+        while let Some(effect) = self.apply.take_effect() {
+            assert!(!matches!(effect, Effect::Stop(_)), "{effect:?}");
+        }
+    }
+
+    fn entry(&self, index: u64, step: &Step) -> Entry {
+        // Members take turns in proposing, and only the proposer computes the reply.
+        let id = ((1 + index % 3) << 48) + self.history + index;
+        let (kind, data) = match step {
+            Step::Empty => (EntryType::EntryNormal, Vec::new()),
+            Step::Request(payload) => {
+                let (header, payload) = (None, Some(Payload::clone(payload)));
+                let request = InternalRaftRequest {
+                    header,
+                    id,
+                    payload,
+                };
+                (EntryType::EntryNormal, request.encode_to_vec())
+            }
+            Step::Membership(change) => {
+                let change = change.to_wire(id, &Roster::new());
+                (EntryType::EntryConfChange, change.encode_to_vec())
+            }
+        };
+        Entry {
+            r#type: Some(kind as i32),
+            term: Some(2),
+            index: Some(index),
+            data: Some(data.into()),
+        }
+    }
+
+    /// Its state as a member would load it from a database file.
+    pub(crate) fn reloaded(&self, local: Local, damage: Damage) -> Apply {
+        let view = self.apply.read_view();
+        let leases = self.apply.grants().iter().map(|(id, grant)| Lease {
+            id: id.0,
+            ttl: grant.ttl_seconds,
+            remaining_ttl: grant.remaining_seconds,
+        });
+        let mut imported = Imported {
+            applied: view.applied,
+            term: view.term,
+            leases: leases.collect(),
+            cluster: (*view.cluster).clone(),
+            ..Imported::default()
+        };
+        if let Damage::Metadata(change) = damage {
+            change(&mut imported);
+        }
+        let mut store = Store::new();
+        for record in view.keys.records() {
+            let record = record.expect("it is in memory");
+            let mut pair = record.to_key_value();
+            if let (Damage::Key(change), b"k") = (damage, record.key()) {
+                change(&mut pair);
+            }
+            let at = record.mod_revision();
+            let taken = store.import(at, record.is_tombstone(), &pair.encode_to_vec());
+            taken.expect("a valid record");
+        }
+        let done = store.finish_import(view.keys.current_revision(), view.keys.compact_revision());
+        done.expect("it is in memory");
+        Apply::restore(local, imported, store, Vec::new())
+    }
+
+    pub(crate) fn restart(&mut self, damage: Damage) {
+        self.apply = self.reloaded(self.apply.local(), damage);
+        self.audit = Audit::new(self.apply.local().member);
+    }
+
+    fn outvoted_at(&self) -> Option<LogIndex> {
+        let found = self.findings.iter().find(|it| it.0 == Finding::Outvoted);
+        found.map(|(_, index)| *index)
+    }
+}
+
+pub(crate) struct Replicas {
+    pub(crate) members: Vec<Replica>,
+    pub(crate) random: Random,
+    now: Moment,
+}
+
+impl Replicas {
+    pub(crate) fn new(voters: usize, learners: usize, seed: u64) -> Self {
+        let places = 0..voters + learners;
+        let log: Vec<_> = places
+            .clone()
+            .map(|it| add_member(it, it >= voters))
+            .collect();
+        let replica = |member: MemberId| Replica {
+            apply: Apply::new(Local {
+                member,
+                first_request: RequestId(member.0 << 48),
+            }),
+            audit: Audit::new(member),
+            log: log.clone(),
+            history: 0,
+            has_digests: true,
+            findings: Vec::new(),
+        };
+        Self {
+            members: places.map(id_of).map(replica).collect(),
+            random: Random::new(seed),
+            now: Moment::default(),
+        }
+    }
+
+    pub(crate) fn commit(&mut self, step: &Step) -> LogIndex {
+        self.commit_but(step, &[], step)
+    }
+
+    /// Commits `step`, which the members in `faulty` apply as `instead`.
+    pub(crate) fn commit_but(&mut self, step: &Step, faulty: &[usize], instead: &Step) -> LogIndex {
+        for (place, member) in self.members.iter_mut().enumerate() {
+            let step = if faulty.contains(&place) {
+                instead
+            } else {
+                step
+            };
+            member.log.push(step.clone());
+        }
+        LogIndex(self.members[0].log.len() as u64)
+    }
+
+    /// Lets each member apply a random part of its backlog, and runs a round in which some answers are lost.
+    pub(crate) fn unreliable_round(&mut self) {
+        for member in &mut self.members {
+            member.advance(self.random.below(60) as usize);
+        }
+        self.round(10);
+    }
+
+    /// Lets all members catch up, and runs rounds without losses.
+    pub(crate) fn run_for(&mut self, time: Duration) {
+        for member in &mut self.members {
+            member.advance(usize::MAX);
+        }
+        let end = self.now + time;
+        while self.now < end {
+            self.round(0);
+        }
+    }
+
+    fn round(&mut self, loss_percent: u64) {
+        self.now = self.now + ROUND;
+        for place in 0..self.members.len() {
+            let member = &self.members[place];
+            if member.has_digests && member.outvoted_at().is_none() {
+                self.audit(place, loss_percent);
+            }
+        }
+    }
+
+    fn audit(&mut self, place: usize, loss_percent: u64) {
+        let Replica { apply, audit, .. } = &mut self.members[place];
+        let mut questions = audit.begin_round(apply.trail(), &apply.cluster().roster);
+        while let Some((peer, span)) = questions.pop() {
+            let other = self.members.get(peer.0 as usize - 1);
+            let answer = match other.filter(|other| other.has_digests) {
+                Some(other) if other.outvoted_at().is_some() => Some(Answer::Diverged),
+                Some(other) => other.apply.trail().digest(span).map(Answer::Digest),
+                None => None,
+            };
+            if let Some(answer) = answer.filter(|_| !self.random.chance(loss_percent, 100)) {
+                let Replica { apply, audit, .. } = &mut self.members[place];
+                let next = audit.answer(apply.trail(), peer, answer);
+                questions.extend(next.map(|span| (peer, span)));
+            }
+        }
+        let Replica {
+            apply,
+            audit,
+            findings,
+            ..
+        } = &mut self.members[place];
+        let found = audit.end_round(apply.trail(), &apply.cluster().roster, self.now);
+        findings.extend(found.map(|(finding, dispute)| (finding, dispute.index)));
+    }
+
+    /// The members that found themselves outvoted, with the entry.
+    pub(crate) fn outvoted(&self) -> BTreeMap<usize, LogIndex> {
+        let members = self.members.iter().enumerate();
+        members
+            .filter_map(|(place, it)| Some((place, it.outvoted_at()?)))
+            .collect()
+    }
+
+    /// The members that have reported this finding.
+    pub(crate) fn reporting(&self, finding: &Finding) -> BTreeSet<usize> {
+        let reports = |place: &usize| {
+            self.members[*place]
+                .findings
+                .iter()
+                .any(|it| it.0 == *finding)
+        };
+        (0..self.members.len()).filter(reports).collect()
+    }
+}
