@@ -26,7 +26,9 @@ impl HealthFacts for MemberFacts {
                 Ok(AlarmType::Corrupt) => ActiveAlarm::Corrupt,
                 _ => ActiveAlarm::Unknown,
             });
-        named.collect()
+        // A diverged member stays unhealthy when the alarm is disarmed.
+        let diverged = self.0.has_diverged().then_some(ActiveAlarm::Corrupt);
+        named.chain(diverged).collect()
     }
 
     fn has_leader(&self) -> bool {

@@ -112,9 +112,8 @@ impl Config {
     }
 }
 
-const MIXED: &str = "checks of the members against each other are not there yet";
 const NO_WRITES: &str = "nothing waits for a write to a peer: what it does not take is dropped";
-const NO_SNAPSHOTS: &str = "files of raft snapshots are not made yet";
+const NO_SNAPSHOTS: &str = "this server keeps one checkpoint instead of snapshot files";
 const NO_BACKEND: &str =
     "it tunes the backend of the official server, which this one does not have";
 const NO_GATEWAY: &str = "the JSON gateway is not there yet and stays off";
@@ -430,11 +429,11 @@ pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
     ("Features and maintenance", &[
         flag("feature-gates", Gates, "", Works,
             "Features to switch, as 'Name=true,Other=false':"),
-        flag("corrupt-check-time", Span(|c| &mut c.corrupt_check_time), "0s", NoEffect(MIXED),
+        flag("corrupt-check-time", Span(|c| &mut c.corrupt_check_time), "0s", Works,
             "Time between two comparisons of hashes with the peers, 0 for never."),
         flag("compact-hash-check-time",
             Span(|c| &mut c.compact_hash_check_time),
-            "1m", NoEffect(MIXED),
+            "1m", Works,
             "Time between two comparisons of compaction hashes."),
         flag("compaction-batch-limit",
             Number(|c| &mut c.compaction_batch_limit),
@@ -448,8 +447,8 @@ pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
             Span(|c| &mut c.watch_progress_notify_interval),
             "10m", Works,
             "Time between two progress notices of a watcher; 0 for 10m."),
-        flag("downgrade-check-time", Span(|c| &mut c.downgrade_check_time), "5s", NoEffect(MIXED),
-            "Time between two looks at a running downgrade."),
+        flag("downgrade-check-time", Span(|c| &mut c.downgrade_check_time), "5s", Works,
+            "Interval at which the leader logs the members that a downgrade waits for, 0 for never."),
         flag("warning-apply-duration", Span(|c| &mut c.warning_apply_duration), "100ms", Works,
             "Log requests that take longer to apply."),
         flag("warning-unary-request-duration",
@@ -458,7 +457,7 @@ pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
             "Log calls that take longer."),
         flag("bootstrap-defrag-threshold-megabytes",
             Count(|c| &mut c.bootstrap_defrag_threshold_megabytes),
-            "0", NoEffect("space is given back while the member runs"),
+            "0", Works,
             "Defragment at start if it frees so many megabytes, 0 for never."),
         flag("max-learners", Number(|c| &mut c.max_learners), "1", Works,
             "Learners allowed in the cluster."),
@@ -476,6 +475,8 @@ pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
             Span(|c| &mut c.kvorum_checkpoint_pause),
             "5s", Works,
             "Least time between two checkpoints, unless 32 MiB of log came in between."),
+        flag("experimental-kvorum-digest", Bool(|c| &mut c.kvorum_digest), "true", Works,
+            "Compare the result of each log entry with the peers, and raise the CORRUPT alarm if it differs."),
         flag("experimental-kvorum-promote-learners",
             Bool(|c| &mut c.kvorum_promote_learners),
             "false", Works,

@@ -67,19 +67,19 @@ const GATES: [(Gate, &str, Stage, Effect); 9] = [
         Gate::CompactHashCheck,
         "CompactHashCheck",
         Stage::Alpha,
-        Effect::Alone,
+        Effect::Works,
     ),
     (
         Gate::FastLeaseKeepAlive,
         "FastLeaseKeepAlive",
         Stage::Beta,
-        Effect::Alone,
+        Effect::Confirmed,
     ),
     (
         Gate::InitialCorruptCheck,
         "InitialCorruptCheck",
         Stage::Alpha,
-        Effect::Alone,
+        Effect::Works,
     ),
     (
         Gate::LeaseCheckpoint,
@@ -103,13 +103,13 @@ const GATES: [(Gate, &str, Stage, Effect); 9] = [
         Gate::SetMemberLocalAddr,
         "SetMemberLocalAddr",
         Stage::Alpha,
-        Effect::Alone,
+        Effect::Works,
     ),
     (
         Gate::StopGRPCServiceOnDefrag,
         "StopGRPCServiceOnDefrag",
         Stage::Alpha,
-        Effect::Brief,
+        Effect::Works,
     ),
     (
         Gate::TxnModeWriteWithSharedBuffer,
@@ -126,12 +126,10 @@ enum Effect {
     Works,
     /// The feature is always on.
     Always,
-    /// It concerns a member's peers, and a lone member has none.
-    Alone,
+    /// A keep-alive always waits for a read index.
+    Confirmed,
     /// A revoke that was refused is asked for again until it is done.
     Repeated,
-    /// Defragmentation never keeps requests waiting.
-    Brief,
     /// It tunes a part of the official backend that has no counterpart.
     Elsewhere,
 }
@@ -139,11 +137,10 @@ enum Effect {
 impl Effect {
     fn reason(self) -> &'static str {
         match self {
-            Self::Alone => "it concerns the other members, and a lone member has none",
+            Self::Confirmed => "a keep-alive always waits until a quorum has confirmed the leader",
             Self::Works => "it switches its feature",
             Self::Always => "since 3.6 what was written down is always kept",
             Self::Repeated => "a revoke refused under overload is asked for again until it is done",
-            Self::Brief => "a defragmentation does not keep requests waiting",
             Self::Elsewhere => "it tunes a buffer that this server does not have",
         }
     }
@@ -331,14 +328,7 @@ mod tests {
         );
         check(
             "AllAlpha=true",
-            &[
-                "CompactHashCheck",
-                "InitialCorruptCheck",
-                "LeaseCheckpointPersist",
-                "PriorityRequest",
-                "SetMemberLocalAddr",
-                "StopGRPCServiceOnDefrag",
-            ],
+            &["LeaseCheckpointPersist", "PriorityRequest"],
         );
     }
 

@@ -152,6 +152,8 @@ pub struct Config {
     pub compact_hash_check_time: Span,
     /// Least time between two checkpoints; zero for none.
     pub kvorum_checkpoint_pause: Span,
+    /// Compare the digests of applied entries with the peers.
+    pub kvorum_digest: bool,
     /// Promote learners that have caught up, while this member leads.
     pub kvorum_promote_learners: bool,
     /// Time between two rounds of the scrub; zero for no scrub.

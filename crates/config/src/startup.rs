@@ -13,6 +13,7 @@ use kvorum_proto::list;
 use super::cluster::{parse_initial_cluster, print_initial_cluster};
 use super::duration::Span;
 use super::flags::{self, Class};
+use super::gates::Gate;
 use super::settings::{Config, QUOTA_BYTES_DEFAULT};
 use super::url::Url;
 use crate::version;
@@ -181,10 +182,27 @@ pub(super) fn notices(config: &Config, set: &BTreeSet<&'static str>) -> Vec<Line
         let line = Line::warn("feature gate is accepted without effect");
         lines.push(line.field("gate", gate).field("reason", reason));
     }
+    if config.feature_gates.enabled(Gate::SetMemberLocalAddr) && config.local_address().is_none() {
+        let text = "unable to set a member local address due to lack of suitable local addresses";
+        let urls = &config.initial_advertise_peer_urls;
+        lines.push(Line::warn(text).texts("advertise-peer-urls", urls));
+    }
     lines
 }
 
 impl Config {
+    /// The source address of connections to peers under the feature gate `SetMemberLocalAddr`: the first advertised peer
+    /// IP address that is neither loopback nor unspecified.
+    ///
+    /// Source: v3.7.1 `server/embed/config.go` (`InferLocalAddr`).
+    #[must_use]
+    pub fn local_address(&self) -> Option<IpAddr> {
+        let urls = self.initial_advertise_peer_urls.iter();
+        urls.filter_map(|url| url.host().parse::<IpAddr>().ok())
+            .find(|address| !address.is_loopback() && !address.is_unspecified())
+            .filter(|_| self.feature_gates.enabled(Gate::SetMemberLocalAddr))
+    }
+
     /// The line at the start of a member: its versions and its configuration.
     ///
     /// `member_initialized` says whether the member restarts from a log, so that the flags about
@@ -242,6 +260,7 @@ impl Config {
         } else {
             self.initial_cluster_token.as_str()
         };
+        let local_address = self.local_address().map(|address| address.to_string());
         line.texts(
             "initial-advertise-peer-urls",
             &self.initial_advertise_peer_urls,
@@ -251,7 +270,7 @@ impl Config {
         .texts("listen-client-urls", &self.listen_client_urls)
         .texts("listen-client-http-urls", &self.listen_client_http_urls)
         .texts("listen-metrics-urls", &self.listen_metrics_urls)
-        .field("local-address", "")
+        .field("local-address", local_address.unwrap_or_default())
         .texts("cors", &self.cors)
         .texts("host-whitelist", &self.host_whitelist)
         .field("initial-cluster", initial_cluster)

@@ -17,8 +17,9 @@ use tempfile::TempDir;
 const EXPECTED_FLAGS: &str = include_str!("../testdata/flags-3.7.tsv");
 
 /// Flags that etcd does not have.
-const OWN_FLAGS: [&str; 3] = [
+const OWN_FLAGS: [&str; 4] = [
     "experimental-kvorum-checkpoint-pause",
+    "experimental-kvorum-digest",
     "experimental-kvorum-promote-learners",
     "experimental-kvorum-scrub-pause",
 ];
@@ -558,16 +559,30 @@ fn flags_without_effect_are_named_when_they_are_changed() {
     };
     assert_eq!(
         named("flag"),
-        [
-            "backend-batch-limit",
-            "raft-write-timeout",
-            "corrupt-check-time",
-        ]
+        ["backend-batch-limit", "raft-write-timeout",]
     );
     assert_eq!(
         named("gate"),
         ["FastLeaseKeepAlive", "TxnModeWriteWithSharedBuffer"]
     );
+}
+
+#[test]
+fn local_address_is_the_first_routable_ip_of_the_advertised_peer_urls() {
+    let check = |gate: bool, urls: &str, expected: &str| {
+        let gate = format!("--feature-gates=SetMemberLocalAddr={gate}");
+        let urls = format!("--initial-advertise-peer-urls={urls}");
+        let parsed = parse(&["--name=a", &gate, &urls], &[]).expect("a configuration");
+        assert_eq!(
+            parsed.config.local_address(),
+            expected.parse().ok(),
+            "{urls}"
+        );
+    };
+    check(true, "http://127.0.0.1:1,http://192.0.2.7:1", "192.0.2.7");
+    check(true, "http://[2001:db8::7]:1", "2001:db8::7");
+    check(true, "http://localhost:1,http://[::1]:1", "");
+    check(false, "http://192.0.2.7:1", "");
 }
 
 #[test]

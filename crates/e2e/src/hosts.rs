@@ -71,6 +71,24 @@ impl Hosts {
         format!("{}.{}", self.net, place + 1)
     }
 
+    /// The address at which the hosts reach the test.
+    pub fn test_address(&self) -> String {
+        format!("{}.{OWN}", self.net)
+    }
+
+    /// Gives a host a second address, which the kernel does not choose as a source by itself, and returns it.
+    ///
+    /// # Panics
+    /// When the kernel refuses.
+    pub fn add_address(&self, place: usize) -> String {
+        let address = format!("{}.{}", self.net, place + 101);
+        let (name, network) = (self.name(place), format!("{address}/24"));
+        assert!(ip(&[
+            "-n", &name, "address", "add", &network, "dev", "eth0"
+        ]));
+        address
+    }
+
     /// What starts a program on a host: its words, before those of the program.
     pub fn wrapper(&self, place: usize) -> Vec<String> {
         let words = ["ip", "netns", "exec", &self.name(place)];

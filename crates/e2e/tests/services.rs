@@ -203,7 +203,12 @@ fn a_downgrade_is_checked_switched_on_and_off(subject: Subject) {
             Err("3 etcdserver: invalid downgrade target version".to_owned())
         );
         assert_eq!(ask(DowngradeAction::Enable, "3.6").await, cluster);
-        assert_eq!(ask(DowngradeAction::Cancel, "").await, cluster);
+        // The leader may have lowered the version in the meantime.
+        let canceled = ask(DowngradeAction::Cancel, "").await;
+        assert!(
+            matches!(canceled.as_deref(), Ok("3.7" | "3.6")),
+            "{canceled:?}"
+        );
     });
 }
 

@@ -158,6 +158,9 @@ metrics! {
     checkpoint_index: Gauge => "kvorum_checkpoint_index", "Log index that a start would replay from.";
     copied_bytes: Counter => "kvorum_copier_bytes_total", "Bytes that the copier has written.";
     copier_speed: Gauge => "kvorum_copier_speed_bytes_per_second", "How fast the copier may go at present.";
+    corruption_checks: Counter["check", "result"] => "kvorum_corruption_checks_total", "Comparisons of hashes with the peers, by check and result.";
+    diverged_index: Gauge => "kvorum_digest_diverged_index", "Log index at which this member diverged from the majority; 0 if it has not.";
+    digest_verified: Gauge => "kvorum_digest_verified_index", "Newest log index for which a peer had the same digest.";
     disk_free: Gauge => "kvorum_disk_free_bytes", "Room on the disk, or the smaller of two, without the reserve.";
     disk_reserve: Gauge => "kvorum_disk_reserve_bytes", "Room set aside for work on a full disk; 0 while it is given up.";
     scrub_bytes: Counter => "kvorum_scrub_bytes_total", "Bytes of state files that were read again to look for damage.";

@@ -310,6 +310,11 @@ impl View {
             .filter(move |record| record.as_ref().map_or(true, exists))
     }
 
+    /// The hashes of the last [`crate::HASHES_KEPT_MAX`] compactions, oldest first, without those still being computed.
+    pub fn compaction_hashes(&self) -> Vec<HashKv> {
+        self.hashes.known()
+    }
+
     /// Hashes the history up to a revision, 0 for the newest. At the revision of one of the last
     /// [`crate::HASHES_KEPT_MAX`] compactions, the hash is that of the moment before it.
     ///

@@ -9,7 +9,6 @@ use kvorum_member::apply::RequestError;
 use kvorum_member::auto_compaction::{AutoCompaction, Retention};
 use kvorum_proto::etcdserverpb::CompactionRequest;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
-use tokio::sync::oneshot;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
@@ -95,9 +94,6 @@ async fn propose(member: &Member, revision: i64) -> Result<(), RequestError> {
         revision,
         physical: false,
     };
-    let (sender, receiver) = oneshot::channel();
-    let done = move |outcome| _ = sender.send(outcome);
-    member.propose_inside(Payload::Compaction(request), done);
-    let outcome: Result<_, RequestError> = receiver.await.unwrap_or(Err(RequestError::Stopped));
+    let outcome = member.propose_and_wait(Payload::Compaction(request)).await;
     outcome.map(drop)
 }

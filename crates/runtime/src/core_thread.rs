@@ -5,6 +5,7 @@
 //! is being synced the next one gathers in the log machine, so a slow disk makes larger groups, not a longer queue
 //! of syncs.
 
+mod cluster_log;
 mod outputs;
 
 use std::collections::BTreeSet;
@@ -374,6 +375,7 @@ impl CoreThread {
         {
             let local = self.published.identity().member;
             measure::cluster(self.published.metrics(), local, &cluster);
+            cluster_log::changed(self.measured.as_deref(), &cluster);
             self.measured = Some(cluster);
         }
     }

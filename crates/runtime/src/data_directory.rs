@@ -22,7 +22,10 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kvorum_member::cluster::Version;
+use kvorum_member::official::{self, GivenBack, OfficialError};
 use kvorum_storage::checkpoint::{FORMAT, FORMAT_NAME, FORMAT_WORD, format_mark};
+use kvorum_storage::vfs::OsVfs;
 
 use kvorum_logging::Line;
 
@@ -202,6 +205,14 @@ impl DataDirectory {
     #[must_use]
     pub fn has_official_backend(&self) -> bool {
         self.member.join("snap").join("db").exists()
+    }
+
+    /// Converts the directory for an official server of this version. `log` is the directory of the write-ahead log.
+    ///
+    /// # Errors
+    /// See [`official::give_back`].
+    pub fn give_back(self, log: &Path, version: Version) -> Result<GivenBack, OfficialError> {
+        official::give_back(&OsVfs::default(), &self.member, log, version)
     }
 
     /// Marks the state as being of [`FORMAT`]; durable on return.

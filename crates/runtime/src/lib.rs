@@ -26,6 +26,7 @@ mod clock;
 mod command;
 mod command_queue;
 mod core_thread;
+pub mod corruption;
 mod courtesy;
 mod disk;
 pub mod disk_space;

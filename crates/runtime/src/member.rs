@@ -1,5 +1,6 @@
 //! The member as the services see it.
 
+mod background;
 mod leases;
 mod peers;
 mod proposals;
@@ -36,6 +37,10 @@ pub struct MemberSettings {
     pub strict_reconfig_check: bool,
     /// Most learners that there may be (`--max-learners`).
     pub learners_max: usize,
+    /// Whether peers get the digests of applied entries (`--experimental-kvorum-digest`).
+    pub compares_digests: bool,
+    /// Whether gRPC health says `NOT_SERVING` during a defragmentation (`StopGRPCServiceOnDefrag`).
+    pub unhealthy_during_defrag: bool,
 }
 
 /// A handle to the running member; clones are the same member.
@@ -54,6 +59,7 @@ struct Shared {
     request_ids: RequestIds,
     /// Whether the disk has no space for more data.
     disk_short: AtomicBool,
+    diverged: AtomicBool,
     range_times: measure::RangeTimes,
 }
 
@@ -82,6 +88,7 @@ impl Member {
             settings,
             request_ids,
             disk_short: AtomicBool::new(false),
+            diverged: AtomicBool::new(false),
             range_times: measure::RangeTimes::default(),
         }))
     }

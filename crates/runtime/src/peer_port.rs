@@ -4,6 +4,7 @@
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/api/etcdhttp/peer.go`.
 
+mod comparisons;
 mod leases;
 
 use std::sync::Arc;
@@ -12,15 +13,13 @@ use std::time::{Duration, Instant};
 use kvorum_auth::Credentials;
 use kvorum_member::apply::RequestError;
 use kvorum_proto::ids::{LogIndex, MemberId};
-use tokio::sync::oneshot;
 use tokio::time::sleep;
 use tracing::warn;
 
 use super::member::Member;
 use super::reconfigure;
 use crate::peer::raft_requests::{self, of_cluster};
-use crate::peer::{Links, ask};
-use kvorum_config::version;
+use crate::peer::{Links, ask, digests, hashes};
 use kvorum_transport::answers;
 use kvorum_transport::{HttpBody, HttpExchange, HttpHandler, HttpReply, HttpRequest, HttpResponse};
 
@@ -29,9 +28,6 @@ const REPLAY_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Pause before the replay is checked again.
 const REPLAY_PAUSE: Duration = Duration::from_millis(20);
-
-/// Longest request for a hash, in bytes.
-const HASH_BYTES_MAX: usize = 4 * 1024;
 
 /// Answers the requests of peers.
 pub struct PeerPort {
@@ -79,10 +75,14 @@ async fn answer(member: &Member, request: &HttpRequest, body: HttpBody) -> HttpR
     match path {
         "/members" if request.method == "GET" => current_members(member).await,
         "/members" => answers::method_not_allowed("GET"),
-        "/members/hashkv" => hash_kv(member, request, body).await,
+        hashes::PATH => of_cluster(
+            member.identity(),
+            comparisons::hash_kv(member, request, body).await,
+        ),
+        digests::PATH => comparisons::digest(member, request).await,
         "/leases" => leases::keep_alive(member, request, body).await,
         "/leases/internal" => leases::time_to_live(member, request, body).await,
-        "/downgrade/enabled" if request.method == "GET" => downgrade_enabled(member),
+        "/downgrade/enabled" if request.method == "GET" => downgrade_enabled(member).await,
         "/downgrade/enabled" => answers::method_not_allowed("GET"),
         _ if path.starts_with(ask::ENTRY_PATH) => entry(member, request).await,
         _ if path.starts_with("/members/promote/") => promote(member, request).await,
@@ -125,13 +125,8 @@ async fn entry(member: &Member, request: &HttpRequest) -> HttpResponse {
             answers::error(400, "an index is missing"),
         );
     };
-    let (tell, told) = oneshot::channel();
-    member.inspect(move |core, _| {
-        // The connection may be gone.
-        let _ = tell.send(core.committed_entry(up_to));
-    });
-    match told.await {
-        Ok(Some(entry)) => of_cluster(member.identity(), protobuf(&entry)),
+    match member.query(move |core| core.committed_entry(up_to)).await {
+        Some(Some(entry)) => of_cluster(member.identity(), protobuf(&entry)),
         _ => of_cluster(
             member.identity(),
             answers::error(404, "no such entry in memory"),
@@ -149,20 +144,17 @@ enum Standing {
 }
 
 async fn standing(member: &Member) -> Standing {
-    let (tell, told) = oneshot::channel();
-    member.inspect(move |core, _| {
-        let standing = if core.replay().is_some() {
+    let standing = member.query(|core| {
+        if core.replay().is_some() {
             Standing::Replays
         } else if core.is_first_start() {
             Standing::Founds(core.apply().read_view().keys.current_revision())
         } else {
             Standing::Runs
-        };
-        // The connection may be gone.
-        let _ = tell.send(standing);
+        }
     });
     // A member that is stopping does not answer.
-    told.await.unwrap_or(Standing::Replays)
+    standing.await.unwrap_or(Standing::Replays)
 }
 
 fn members(member: &Member) -> HttpResponse {
@@ -174,9 +166,15 @@ fn members(member: &Member) -> HttpResponse {
     of_cluster(member.identity(), answers::ok("application/json", body))
 }
 
-fn downgrade_enabled(member: &Member) -> HttpResponse {
-    let enabled = member.look(|view| view.cluster.downgrade.target.is_some());
-    of_cluster(member.identity(), answers::text(enabled.to_string()))
+async fn downgrade_enabled(member: &Member) -> HttpResponse {
+    let response = match member.confirm_read().await {
+        Ok(()) => {
+            let enabled = member.look(|view| view.cluster.downgrade.target.is_some());
+            answers::text(enabled.to_string())
+        }
+        Err(error) => answers::error(500, &format!("failed linearized read: {error}")),
+    };
+    of_cluster(member.identity(), response)
 }
 
 /// Promotes a learner at the request of another member, which believes that this one leads.
@@ -227,52 +225,4 @@ fn check_root_token(member: &Member, request: &HttpRequest) -> Result<(), Reques
 
 fn protobuf(message: &impl prost::Message) -> HttpResponse {
     answers::ok("application/protobuf", message.encode_to_vec())
-}
-
-async fn hash_kv(member: &Member, request: &HttpRequest, body: HttpBody) -> HttpResponse {
-    if request.method != "GET" {
-        return answers::method_not_allowed("GET");
-    }
-    let identity = member.identity();
-    let cluster = request.header("x-etcd-cluster-id").unwrap_or_default();
-    if !cluster.is_empty() && cluster != identity.cluster.to_string() {
-        return of_cluster(identity, answers::error(412, "cluster ID mismatch"));
-    }
-    let Ok(bytes) = body.whole(HASH_BYTES_MAX).await else {
-        return of_cluster(member.identity(), answers::error(400, "error reading body"));
-    };
-    let asked = serde_json::from_slice::<serde_json::Value>(&bytes).ok();
-    let asked = asked.and_then(|asked| asked.get("revision").map_or(Some(0), |it| it.as_i64()));
-    let Some(revision) = asked else {
-        return of_cluster(
-            member.identity(),
-            answers::error(400, "error unmarshalling request"),
-        );
-    };
-    let view = member.view();
-    let response = match view.hash_kv(revision) {
-        Ok(hash) => {
-            let body = format!(
-                "{{\"header\":{{\"cluster_id\":{},\"member_id\":{},\"revision\":{}}},\"hash\":{},\"compact_revision\":{},\"hash_revision\":{}}}\n",
-                identity.cluster.0,
-                identity.member.0,
-                view.current_revision(),
-                hash.hash,
-                hash.compact_revision,
-                hash.revision,
-            );
-            let mut response = answers::ok("application/json", body);
-            let version = ("X-Server-Version", version::ETCD.to_owned());
-            response.headers.push(version);
-            response
-        }
-        Err(error) => {
-            let text = match RequestError::from(error) {
-                RequestError::Compacted { .. } => "mvcc: required revision has been compacted",
-                _ => "mvcc: required revision is a future revision",
-            };
-            answers::error(400, text)
-        }
-    };
-    of_cluster(member.identity(), response)
 }

@@ -1,133 +1,190 @@
-//! The version of the cluster: the lowest of its members, found out and published by the leader.
+//! The leader's part in upgrades and downgrades.
 //!
-//! It only rises here. A member that does not answer holds it where it is; when there is none yet, it becomes the
-//! lowest that any member can have been.
+//! The cluster version is the lowest version of all members, or the target of a running downgrade. It changes only while
+//! all members answer.
 //!
-//! Source: etcd v3.7.1 `server/etcdserver/version/monitor.go` (`UpdateClusterVersionIfNeeded`), `server.go`
-//! (`monitorVersions`).
+//! Source: etcd v3.7.1 `server/etcdserver/version/monitor.go`.
 
 use std::time::Duration;
 
-use kvorum_member::cluster::{SERVER_VERSION, Version};
+use kvorum_member::cluster::{CLUSTER_VERSION, Member as RosterMember, SERVER_VERSION, Version};
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::ids::MemberId;
 use kvorum_proto::membershippb::ClusterVersionSetRequest;
-use tokio::sync::oneshot;
 use tokio::time::sleep;
-use tracing::warn;
+use tracing::{error, info, warn};
 
 use super::Member;
 use crate::peer::{MIN_CLUSTER_VERSION, ask};
 
-/// Pause while the members' versions are not all known, or another member leads.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+/// Pause while the cluster has no version yet.
+const FIRST_PAUSE: Duration = Duration::from_millis(50);
 
-/// Pause while there is no version at all.
-const FIRST_LOOK_AGAIN: Duration = Duration::from_millis(50);
+/// Pause while the version is expected to change.
+const PENDING_PAUSE: Duration = Duration::from_secs(1);
 
-/// Pause when nothing is to be done. Source: as above, `monitorVersionInterval`.
-const QUIET: Duration = Duration::from_secs(5);
+/// Pause otherwise; etcd's `monitorVersionInterval`.
+const IDLE_PAUSE: Duration = Duration::from_secs(4);
 
 /// Time for a member to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Looks after the version until the member stops.
+/// Keeps the cluster version up to date while this member leads, until it stops.
 pub async fn monitor(member: Member) {
     while !member.is_stopping() {
-        let pause = look(&member).await;
+        let (current, target) = version_and_target(&member);
+        let is_pending = current != target.or(Some(CLUSTER_VERSION));
+        if is_pending && member.is_leader() {
+            update(&member).await;
+        }
+        let pause = match current {
+            None => FIRST_PAUSE,
+            Some(_) if is_pending => PENDING_PAUSE,
+            Some(_) => IDLE_PAUSE,
+        };
         sleep(pause).await;
     }
 }
 
-async fn look(member: &Member) -> Duration {
-    let decided = member.read_view().cluster.version;
-    let pause = match decided {
-        None => FIRST_LOOK_AGAIN,
-        Some(version) if version < SERVER_VERSION.of_cluster() => LOOK_AGAIN,
-        Some(_) => QUIET,
+/// Logs the members that a running downgrade still waits for (`--downgrade-check-time`). This member is always one of
+/// them, so the downgrade is ended by a leader of the older release.
+pub async fn monitor_downgrade(member: Member, interval: Duration) {
+    while member.next_turn_as_leader(interval).await {
+        let (_, Some(target)) = version_and_target(&member) else {
+            continue;
+        };
+        for (id, version) in server_versions(&member).await {
+            if let Some(version) = version.filter(|version| *version != target) {
+                warn!(
+                    remote_member_id = %id,
+                    current_server_version = %version,
+                    target_version = %target,
+                    "remotes server has mismatching etcd version"
+                );
+            }
+        }
+    }
+}
+
+/// The version of the release that is expected to replace this member, once a downgrade has lowered the cluster version.
+pub async fn downgrade_target(member: &Member) -> Option<Version> {
+    let target = member.look(|view| view.cluster.downgrade.reached(view.cluster.version))?;
+    // A replay may be passing through a downgrade that was canceled long ago.
+    let current = member.query(move |core| {
+        core.replay().is_none() && core.apply().cluster().downgrade.target.is_some()
+    });
+    current.await?.then_some(target)
+}
+
+/// The cluster version, and the target of the running downgrade.
+fn version_and_target(member: &Member) -> (Option<Version>, Option<Version>) {
+    member.look(|view| {
+        (
+            view.cluster.version,
+            view.cluster.downgrade.target_version(),
+        )
+    })
+}
+
+async fn update(member: &Member) {
+    // A new leader may not have applied the latest members or the start of a downgrade yet.
+    if member.confirm_read().await.is_err() {
+        return;
+    }
+    let servers = server_versions(member).await;
+    // `None` sorts first, so one silent member leaves the lowest version unknown.
+    let lowest = servers.iter().map(|(_, version)| *version).min().flatten();
+    let (current, target) = version_and_target(member);
+    let Some(next) = next_version(current, target, lowest) else {
+        return;
     };
-    let lowering = member.read_view().cluster.downgrade.target.is_some();
-    if !member.is_leader() || lowering || pause == QUIET {
-        return pause;
+    if let Some(current) = current {
+        info!(
+            from = current.short(),
+            to = next.short(),
+            "updating cluster version using v3 API"
+        );
     }
-    let wanted = decide(decided, &versions(member).await);
-    if let Some(version) = wanted.filter(|wanted| decided != Some(*wanted)) {
-        publish(member, version).await;
-    }
-    pause.max(FIRST_LOOK_AGAIN)
-}
-
-/// What the cluster's version has to be; `None` to leave it.
-fn decide(decided: Option<Version>, members: &[Option<Version>]) -> Option<Version> {
-    let least = MIN_CLUSTER_VERSION.parse().ok();
-    let all: Option<Vec<Version>> = members.iter().copied().collect();
-    let lowest = all
-        .and_then(|all| all.into_iter().min())
-        .map(Version::of_cluster);
-    match (decided, lowest) {
-        (None, None) => least,
-        (None, lowest) => lowest,
-        (Some(decided), Some(lowest)) if decided < lowest => Some(lowest),
-        _ => None,
+    let request = Payload::ClusterVersionSet(ClusterVersionSetRequest {
+        ver: next.to_string(),
+    });
+    if let Err(error) = member.propose_and_wait(request).await {
+        warn!(%error, "failed to update cluster version");
     }
 }
 
-/// The version of each member; `None` for one that does not answer.
-async fn versions(member: &Member) -> Vec<Option<Version>> {
-    let view = member.read_view();
+/// The version that the cluster should change to, if any. `lowest` is that of the oldest server.
+fn next_version(
+    current: Option<Version>,
+    target: Option<Version>,
+    lowest: Option<Version>,
+) -> Option<Version> {
+    let Some(current) = current else {
+        return lowest.or(MIN_CLUSTER_VERSION.parse().ok());
+    };
+    let lowest = lowest?;
+    match target {
+        None => (current < lowest).then_some(lowest),
+        Some(target) if target == current => None,
+        Some(_) if current.below() == target && lowest.below() == target => target,
+        Some(target) => {
+            error!(
+                downgrade_target = %target,
+                cluster_version = %current,
+                minimal_server_version = %lowest,
+                "cannot downgrade: the target must be one minor version below the cluster and its oldest server"
+            );
+            None
+        }
+    }
+}
+
+/// The version of each member without its patch number; `None` for a member that does not answer.
+async fn server_versions(member: &Member) -> Vec<(MemberId, Option<Version>)> {
+    let cluster = member.read_view().cluster;
     let mut versions = Vec::new();
-    for other in view.cluster.roster.members() {
-        versions.push(version_of(member, other.id(), &other.peer_urls).await);
+    for other in cluster.roster.members() {
+        let version = server_version(member, other).await;
+        versions.push((other.id(), version.map(Version::of_cluster)));
     }
     versions
 }
 
-async fn version_of(member: &Member, id: MemberId, urls: &[String]) -> Option<Version> {
-    if id == member.identity().member {
+async fn server_version(member: &Member, other: &RosterMember) -> Option<Version> {
+    if other.id() == member.identity().member {
         return Some(SERVER_VERSION);
     }
-    for url in urls {
+    for url in &other.peer_urls {
         match ask::versions(&member.dialer(), url, ANSWER_TIMEOUT).await {
             Ok(versions) => return Some(versions.server),
-            Err(error) => {
-                warn!("remote-member-id" = %id, %error, "failed to get version");
-            }
+            Err(error) => warn!(remote_member_id = %other.id(), %error, "failed to get version"),
         }
     }
     None
 }
 
-async fn publish(member: &Member, version: Version) {
-    let request = ClusterVersionSetRequest {
-        ver: version.to_string(),
-    };
-    let (sender, receiver) = oneshot::channel();
-    let done = move |outcome| _ = sender.send(outcome);
-    member.propose_inside(Payload::ClusterVersionSet(request), done);
-    if let Ok(Err(error)) = receiver.await {
-        warn!(%error, "failed to update cluster version");
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use kvorum_member::cluster::Version;
-
-    use super::decide;
+    use super::next_version;
 
     #[test]
-    fn the_lowest_version_counts_and_it_only_rises() {
-        let version = |text: &str| text.parse::<Version>().expect("a version");
-        let check = |decided: Option<&str>, members: &[&str], wanted: Option<&str>| {
-            let members: Vec<_> = members.iter().map(|text| text.parse().ok()).collect();
-            let found = decide(decided.map(version), &members);
-            assert_eq!(found, wanted.map(version), "{decided:?} {members:?}");
-        };
-        check(None, &["3.7.1", "3.6.9"], Some("3.6.0"));
-        check(None, &["3.7.1", "?"], Some("3.0.0"));
-        check(Some("3.0.0"), &["3.7.1", "?"], None);
-        check(Some("3.0.0"), &["3.7.1", "3.7.0"], Some("3.7.0"));
-        check(Some("3.6.0"), &["3.6.2", "3.7.1"], None);
-        check(Some("3.7.0"), &["3.6.2", "3.7.1"], None);
+    fn cluster_version_follows_the_oldest_server_or_the_downgrade() {
+        // Cluster version, downgrade target, oldest server, next version.
+        for case in [
+            ["", "", "3.6", "3.6"],
+            ["", "", "", "3.0"],
+            ["3.0", "", "", ""],
+            ["3.5", "", "3.7", "3.7"],
+            ["3.6", "", "3.6", ""],
+            ["3.7", "", "3.6", ""],
+            ["3.7", "3.6", "3.7", "3.6"],
+            ["3.7", "3.6", "", ""],
+            ["3.6", "3.6", "3.7", ""],
+            ["3.6", "3.5", "3.6", "3.5"],
+            ["3.6", "3.5", "3.7", ""],
+        ] {
+            let [current, target, lowest, next] = case.map(|it| format!("{it}.0").parse().ok());
+            assert_eq!(next_version(current, target, lowest), next, "{case:?}");
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! The etcd server: the order in which a member starts, and its ports.
 
+mod downgrade;
 mod limits;
 mod ports;
 mod run;
@@ -7,5 +8,6 @@ mod security;
 mod service;
 mod signals;
 mod start;
+mod upkeep;
 
 pub use run::run;

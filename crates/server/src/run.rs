@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use crate::start::{End, serve};
-use crate::{limits, signals};
+use crate::{downgrade, limits, signals};
 use kvorum_config::{self as config, STATUS_FAILED};
 use kvorum_logging::with_causes;
 use kvorum_logging::{self as log, Line};
@@ -22,6 +22,9 @@ pub fn run(
     log::take_over_panics();
     signals::survive_file_size_limit();
     let arguments: Vec<OsString> = arguments.collect();
+    if let Some(exit) = downgrade::convert_if_asked(&arguments) {
+        return exit;
+    }
     let variables: Vec<(OsString, OsString)> = variables.collect();
     let parsed = match config::parse(&arguments, &variables) {
         Ok(parsed) => parsed,
@@ -42,6 +45,7 @@ pub fn run(
     let (message, error) = match serve(&parsed.config, small_pages) {
         // The process ends by the signal it got, as its parent expects.
         Ok(End::Signal(signal)) => signal.end_process(),
+        Ok(End::Downgrade(target)) => return downgrade::exec_conversion(&parsed.config, target),
         Ok(End::Stopped(StopReason::Asked | StopReason::Removed)) => return ExitCode::SUCCESS,
         Ok(End::Stopped(StopReason::Broken(reason))) => ("the member cannot go on", reason),
         // What official servers say of every start that fails.

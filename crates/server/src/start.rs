@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kvorum_member::cluster::CLUSTER_VERSION;
+use kvorum_member::cluster::{CLUSTER_VERSION, Version};
 use kvorum_member::quota::Quota;
 use kvorum_mvcc::watch;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
@@ -17,10 +17,10 @@ use tracing::{info, warn};
 use crate::ports;
 use crate::security::{ClientSecurity, PeerSecurity};
 use crate::signals::{Signals, StopSignal};
-use crate::{limits, service};
+use crate::{limits, service, upkeep};
 use kvorum_api::v3::{Api, Limits, Services};
 use kvorum_auth::Authenticator;
-use kvorum_config::{self as config, Config};
+use kvorum_config::{self as config, Config, Gate};
 use kvorum_logging as log;
 use kvorum_metrics::Metrics;
 use kvorum_runtime::bootstrap;
@@ -39,6 +39,8 @@ use kvorum_transport::Server;
 pub(crate) enum End {
     /// The process was told to stop.
     Signal(StopSignal),
+    /// The process was told to stop while the cluster is being downgraded to this version.
+    Downgrade(Version),
     /// The member stopped by itself.
     Stopped(StopReason),
 }
@@ -83,6 +85,7 @@ fn serve_until_end(config: &Config, small_pages: Option<SmallPages>) -> anyhow::
         metrics,
         connections_max,
         tracer.as_ref(),
+        initialized,
     );
     let ended = runtime.block_on(life);
     if let Some(tracer) = tracer {
@@ -131,6 +134,8 @@ fn start(
             request_timeout: bootstrap::request_timeout(config),
             strict_reconfig_check: config.strict_reconfig_check,
             learners_max: usize::try_from(config.max_learners).unwrap_or(usize::MAX),
+            compares_digests: config.kvorum_digest,
+            unhealthy_during_defrag: config.feature_gates.enabled(Gate::StopGRPCServiceOnDefrag),
         },
         authenticator,
         peers: PeerSettings {
@@ -162,11 +167,12 @@ async fn live(
     metrics: Arc<Metrics>,
     connections_max: Option<u64>,
     tracer: Option<&Tracer>,
+    initialized: bool,
 ) -> anyhow::Result<End> {
     let mut signals = Signals::take_over()?;
     let member = running.member.clone();
     let peer_server = ports::open_to_peers(config, &mut bound, &running, &metrics);
-    tokio::spawn(versions::monitor(member.clone()));
+    upkeep::spawn_monitors(config, &member);
     if let Some(retention) = config::auto_compaction_retention(config)? {
         tokio::spawn(auto_compaction::run(member.clone(), retention));
     }
@@ -192,14 +198,20 @@ async fn live(
         connections_max,
         tracer,
     );
+    let joining = async {
+        if initialized {
+            upkeep::after_restart(config, &member).await?;
+        }
+        anyhow::Ok(publish(config, &member).await)
+    };
     let stopped = tokio::select! {
-        published = publish(config, &member) => match published {
+        published = joining => match published? {
             Ok(()) => None,
             // It hears only that the member stops, and not why.
             Err(_) => Some(running.ended().await),
         },
         signal = signals.next() => {
-            return Ok(End::Signal(end(signal, running, server, peer_server).await));
+            return Ok(end(signal, running, server, peer_server).await);
         }
         reason = running.ended() => Some(reason),
     };
@@ -223,7 +235,7 @@ async fn live(
     service::notify_ready();
     tokio::select! {
         signal = signals.next() => {
-            Ok(End::Signal(end(signal, running, server, peer_server).await))
+            Ok(end(signal, running, server, peer_server).await)
         }
         reason = running.ended() => Ok(End::Stopped(reason)),
     }
@@ -235,18 +247,20 @@ async fn end(
     running: Running,
     server: ports::Open,
     peer_server: Server,
-) -> StopSignal {
-    handover::hand_over(&running.member).await;
+) -> End {
+    let member = running.member.clone();
+    handover::hand_over(&member).await;
     server.into_server().shutdown().await;
     // This ends the streams that peers read, so their port has nothing left to wait for.
     running.close_links();
     peer_server.shutdown().await;
+    let downgrade = versions::downgrade_target(&member).await;
     let stopped = tokio::task::spawn_blocking(move || running.stop()).await;
     if let Err(error) = stopped {
         warn!(%error, "the member did not stop cleanly");
     }
     info!("closed etcd server");
-    signal
+    downgrade.map_or(End::Signal(signal), End::Downgrade)
 }
 
 fn api_limits(config: &Config) -> Limits {

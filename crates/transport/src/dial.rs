@@ -1,13 +1,14 @@
 //! Outgoing HTTP/1 connections.
 
 use std::io;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use http::header::HOST;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use kvorum_proto::address::Authority;
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::{TcpSocket, TcpStream, UnixStream, lookup_host};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
@@ -55,6 +56,27 @@ fn destination(address: &str) -> io::Result<(String, u16)> {
     Ok((authority.host.resolvable().to_owned(), port))
 }
 
+async fn connect(to: (&str, u16), source: Option<IpAddr>) -> io::Result<TcpStream> {
+    let Some(source) = source else {
+        return TcpStream::connect(to).await;
+    };
+    let mut failure = io::Error::other(format!("no address of the same family as {source}"));
+    for address in lookup_host(to).await? {
+        let socket = match (source, address.ip()) {
+            (IpAddr::V4(_), IpAddr::V4(_)) => TcpSocket::new_v4()?,
+            (IpAddr::V6(_), IpAddr::V6(_)) => TcpSocket::new_v6()?,
+            _ => continue,
+        };
+        let bound = socket.bind((source, 0).into());
+        bound.map_err(|error| io::Error::new(error.kind(), format!("bind {source}: {error}")))?;
+        match socket.connect(address).await {
+            Ok(stream) => return Ok(stream),
+            Err(error) => failure = error,
+        }
+    }
+    Err(failure)
+}
+
 /// A connection to somebody's HTTP/1 port. It closes when this is dropped.
 #[derive(Debug)]
 pub struct HttpConnection {
@@ -65,12 +87,14 @@ pub struct HttpConnection {
 
 impl HttpConnection {
     /// Opens a connection, within `limit`; a handshake has a limit of its own. `host` is what the requests name as their
-    /// host. `tls`: with TLS, to who has a certificate for that name or address.
+    /// host. `tls`: with TLS, to who has a certificate for that name or address. `source` is the local address of a TCP
+    /// connection.
     ///
     /// # Errors
     /// Those of the operating system; a host that does not resolve; no answer in time; a handshake that failed.
     pub async fn open(
         address: &Address,
+        source: Option<IpAddr>,
         host: &str,
         limit: Duration,
         tls: Option<(&TlsClient, &str)>,
@@ -79,7 +103,7 @@ impl HttpConnection {
         match address {
             Address::Tcp(address) => {
                 let (name, port) = destination(address)?;
-                let stream = timeout(limit, TcpStream::connect((name.as_str(), port)))
+                let stream = timeout(limit, connect((name.as_str(), port), source))
                     .await
                     .map_err(late)??;
                 stream.set_nodelay(true)?;

@@ -74,7 +74,10 @@ pub(super) fn defragment(api: &Arc<Api>, message: Bytes, reply: ReplySink) {
     let _request: DefragmentRequest = decode_or_answer!(message, reply);
     let started = Instant::now();
     let member = api.member.clone();
+    let pauses = member.settings().unhealthy_during_defrag;
+    let not_serving = pauses.then(|| api.health.pause());
     api.member.defragment(move || {
+        drop(not_serving);
         member
             .metrics()
             .backend_defrag

@@ -12,6 +12,7 @@ mod kv;
 mod lease;
 mod maintenance;
 mod methods;
+mod quarantine;
 mod recipes;
 mod snapshot;
 mod watch;
@@ -47,6 +48,7 @@ pub struct Limits {
 pub struct Api {
     member: Member,
     limits: Limits,
+    health: health::Health,
     metrics: Arc<Metrics>,
     runtime: tokio::runtime::Handle,
     /// One permit for each snapshot that may be sent beside others.
@@ -68,6 +70,7 @@ impl Api {
         Arc::new(Self {
             member,
             limits,
+            health: health::Health::default(),
             metrics,
             runtime,
             snapshots: Arc::new(Semaphore::new(snapshot::AT_ONCE_MAX)),
@@ -176,8 +179,8 @@ impl Api {
             Rpc::Proclaim => recipes::proclaim(session(), message, reply),
             Rpc::Leader => recipes::leader(session(), message, reply),
             Rpc::Resign => recipes::resign(session(), message, reply),
-            Rpc::HealthCheck => health::check(message, reply),
-            Rpc::HealthList => health::list(reply),
+            Rpc::HealthCheck => api.health.check(message, reply),
+            Rpc::HealthList => api.health.list(reply),
             Rpc::RangeStream
             | Rpc::Watch
             | Rpc::LeaseKeepAlive
@@ -207,7 +210,7 @@ impl Api {
                 recipes::Session::new(api, &call),
                 replies,
             )),
-            Rpc::HealthWatch => Box::new(health::HealthWatch::new(replies)),
+            Rpc::HealthWatch => Box::new(api.health.watch(replies)),
             _ => {
                 let text = "a unary method was called as a stream";
                 replies.finish(Err(Status::new(Code::Internal, text)));
@@ -237,6 +240,7 @@ impl Api {
             })?,
         };
         self.count_call(version, kind);
+        quarantine::admit(&self.member, call)?;
         if requires_leader(&call.metadata) && !self.member.has_leader() {
             return Err(status(kvorum_member::apply::RequestError::NoLeader));
         }

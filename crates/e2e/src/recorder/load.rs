@@ -61,6 +61,7 @@ pub(super) struct Shared {
     /// Least time between two requests of a worker.
     beat: Duration,
     pub(super) stop: AtomicBool,
+    pub(super) uses_leases: AtomicBool,
     /// Requests answered so far.
     pub(super) answered: AtomicU64,
     /// Writes acknowledged so far.
@@ -88,6 +89,7 @@ impl Shared {
             patience: CLUSTER_PATIENCE,
             beat: CLUSTER_BEAT,
             stop: AtomicBool::new(false),
+            uses_leases: AtomicBool::new(true),
             answered: AtomicU64::new(0),
             acknowledged: AtomicU64::new(0),
             acknowledged_at: AtomicU64::new(0),
@@ -162,6 +164,18 @@ impl Load {
     /// The same against members of a cluster, with a watcher for each.
     pub fn start_on(members: &[SocketAddr], seed: u64) -> Self {
         Self::start_with(Shared::new(members), seed, Size::Small)
+    }
+
+    /// Like [`start_on`](Self::start_on), but with puts in place of lease requests until [`use_leases`](Self::use_leases).
+    pub fn start_without_leases(members: &[SocketAddr], seed: u64) -> Self {
+        let shared = Shared::new(members);
+        shared.uses_leases.store(false, Ordering::Relaxed);
+        Self::start_with(shared, seed, Size::Small)
+    }
+
+    /// Lets the workers grant, renew and revoke leases from now on.
+    pub fn use_leases(&self) {
+        self.shared.uses_leases.store(true, Ordering::Relaxed);
     }
 
     fn start_with(shared: Shared, seed: u64, size: Size) -> Self {

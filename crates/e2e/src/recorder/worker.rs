@@ -109,7 +109,10 @@ impl Worker {
             return self.large(connection).await;
         }
         match self.dice.below(24) {
-            0..12 => {
+            19..23 if self.shared.uses_leases.load(Ordering::Relaxed) => {
+                self.tend(connection).await
+            }
+            0..12 | 19..23 => {
                 let change = self.change();
                 self.put(connection, change).await.map(|_| ())
             }
@@ -125,7 +128,6 @@ impl Worker {
                 self.notes.push(read);
                 Ok(())
             }
-            19..23 => self.tend(connection).await,
             _ => self.compact(connection).await,
         }
     }

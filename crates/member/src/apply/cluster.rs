@@ -84,8 +84,8 @@ pub(super) fn set_version(
             "the cluster has version {version}, and this member only {SERVER_VERSION}"
         )));
     }
-    state.cluster_mut().version = Some(version);
-    effects.push(Effect::ClusterVersionChanged(version));
+    let from = state.cluster_mut().version.replace(version);
+    effects.push(Effect::ClusterVersionChanged { from, to: version });
     Ok(done(state))
 }
 

@@ -53,7 +53,12 @@ pub enum Effect {
     /// The last published alarms differ from those before.
     AlarmsChanged,
     /// The cluster decided on a version.
-    ClusterVersionChanged(Version),
+    ClusterVersionChanged {
+        /// The previous version, if there was one.
+        from: Option<Version>,
+        /// The new version.
+        to: Version,
+    },
     /// History up to a revision is out of reach. Its removal goes on as
     /// [`super::Input::CompactStep`] is given.
     CompactionScheduled {

@@ -35,8 +35,8 @@ pub(super) fn execute(
     request: Request,
     effects: &mut Vec<Effect>,
 ) -> Result<Response, Refused> {
-    if request.method == "SYNC" {
-        // The clock of keys that are not there.
+    if matches!(request.method.as_str(), "SYNC" | "QGET") {
+        // SYNC expires v2 keys, and there are none. QGET is a read, which `/health` of old members sends through the log.
         return Ok(cluster::done(state));
     }
     let member = request

@@ -108,6 +108,17 @@ pub struct Downgrade {
 }
 
 impl Downgrade {
+    /// The target of the running downgrade, if there is a valid one.
+    pub fn target_version(&self) -> Option<Version> {
+        downgrade_target(self.target.as_deref()?).ok()
+    }
+
+    /// The target, once the cluster has that version. From then on members may be replaced by the older release.
+    pub fn reached(&self, cluster: Option<Version>) -> Option<Version> {
+        self.target_version()
+            .filter(|target| Some(*target) == cluster)
+    }
+
     /// The form clients see.
     pub fn to_wire(&self) -> DowngradeInfo {
         DowngradeInfo {

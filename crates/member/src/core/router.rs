@@ -187,7 +187,7 @@ impl Router {
             notice @ (Effect::RosterChanged
             | Effect::Tokens(_)
             | Effect::AlarmsChanged
-            | Effect::ClusterVersionChanged(_)
+            | Effect::ClusterVersionChanged { .. }
             | Effect::Checkpointed(_)
             | Effect::CompactionFinished { .. }) => Delivery::Outside(Output::Notice(notice)),
         })

@@ -14,7 +14,7 @@ use kvorum_storage::wal::Job;
 use kvorum_transport::completion;
 use tracing::{info, warn};
 
-use super::{CoreThread, StopReason};
+use super::{CoreThread, StopReason, cluster_log};
 use crate::command::INLINE_COMMANDS_MAX;
 use crate::errors::status;
 use crate::measure;
@@ -182,10 +182,7 @@ impl CoreThread {
                     "finished scheduled compaction"
                 );
             }
-            Effect::ClusterVersionChanged(version) => info!(
-                cluster_version = version.short(),
-                "set initial cluster version"
-            ),
+            Effect::ClusterVersionChanged { from, to } => cluster_log::version_set(*from, *to),
             Effect::Checkpointed(_) => self.checkpoint_at = self.clock.now(),
             Effect::Removed => self.stop = Some(StopReason::Removed),
             _ => {}

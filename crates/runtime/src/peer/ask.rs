@@ -26,14 +26,14 @@ const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub(crate) const FOUNDING_REVISION: &str = "x-kvorum-founding-revision";
 
 /// A member's answer.
-struct Answer {
-    status: u16,
-    cluster: Option<ClusterId>,
+pub(super) struct Answer {
+    pub(super) status: u16,
+    pub(super) cluster: Option<ClusterId>,
     founding_revision: Option<i64>,
-    body: Bytes,
+    pub(super) body: Bytes,
 }
 
-/// Sends one request on a connection of its own; at most `limit` until the whole answer is there.
+/// Sends a request whose body is empty or a protobuf message.
 async fn ask(
     dialer: &Dialer,
     url: &str,
@@ -55,7 +55,8 @@ async fn ask(
     send(dialer, url, request, limit).await
 }
 
-async fn send(
+/// Sends one request on a connection of its own, and waits at most `limit` for the whole answer.
+pub(super) async fn send(
     dialer: &Dialer,
     url: &str,
     request: OutgoingRequest,
@@ -84,7 +85,7 @@ fn cluster_of(response: &IncomingResponse) -> Option<ClusterId> {
     u64::from_str_radix(id, 16).ok().map(ClusterId)
 }
 
-fn unexpected(answer: &Answer) -> io::Error {
+pub(super) fn unexpected(answer: &Answer) -> io::Error {
     let text = String::from_utf8_lossy(&answer.body);
     io::Error::other(format!("status {}: {}", answer.status, text.trim()))
 }

@@ -1,6 +1,7 @@
 //! Where a peer is, and how it is spoken to.
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -82,12 +83,18 @@ impl Contact {
 
 /// How members are called, with TLS where their URLs say so. Clones are the same.
 #[derive(Clone, Debug, Default)]
-pub struct Dialer(Arc<TlsClient>);
+pub struct Dialer {
+    tls: Arc<TlsClient>,
+    source: Option<IpAddr>,
+}
 
 impl Dialer {
-    /// With this TLS.
-    pub fn new(tls: TlsClient) -> Self {
-        Self(Arc::new(tls))
+    /// `source` is the local address of TCP connections; with `None` the system chooses it.
+    pub fn new(tls: TlsClient, source: Option<IpAddr>) -> Self {
+        Self {
+            tls: Arc::new(tls),
+            source,
+        }
     }
 
     /// Opens a connection to a URL.
@@ -108,8 +115,8 @@ impl Dialer {
             // Certificates name addresses without the zone.
             url.host().split('%').next().unwrap_or_default()
         };
-        let tls = url.is_tls().then_some((&*self.0, name));
-        let opened = HttpConnection::open(&address, &host, limit, tls).await;
+        let tls = url.is_tls().then_some((&*self.tls, name));
+        let opened = HttpConnection::open(&address, self.source, &host, limit, tls).await;
         opened.map_err(|error| cannot_dial(&url, &error))
     }
 }

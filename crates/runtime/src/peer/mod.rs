@@ -27,7 +27,9 @@
 
 pub(crate) mod ask;
 mod contact;
+pub(crate) mod digests;
 pub mod fuzzing;
+pub(crate) mod hashes;
 mod intake;
 mod link;
 mod outbox;

@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use kvorum_member::cluster::{Member as RosterMember, Replacement};
 use kvorum_member::consensus::{PeerRecord, WrongDisk};
-use kvorum_member::core::Input;
+use kvorum_member::core::{Core, Input};
 use kvorum_proto::ids::MemberId;
-use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
@@ -42,7 +41,7 @@ pub(super) async fn ask_peers(member: Member, own: RosterMember, revision: i64) 
     let mut known = BTreeSet::new();
     let mut asking = JoinSet::new();
     let mut pause = PAUSE_MIN;
-    while is_first_start(&member).await {
+    while member.query(Core::is_first_start).await == Some(true) {
         let roster = member.read_view().cluster;
         for peer in roster.roster.members() {
             if peer.id() != own.id() && known.insert(peer.id()) {
@@ -57,16 +56,6 @@ pub(super) async fn ask_peers(member: Member, own: RosterMember, revision: i64) 
         sleep(pause).await;
         pause = (2 * pause).min(PAUSE_MAX);
     }
-}
-
-async fn is_first_start(member: &Member) -> bool {
-    let (tell, told) = oneshot::channel();
-    member.inspect(|core, _| {
-        // Who asked may have gone.
-        let _ = tell.send(core.is_first_start());
-    });
-    // A member that stops answers nobody.
-    told.await.unwrap_or(false)
 }
 
 async fn ask_peer(member: Member, own: RosterMember, revision: i64, peer: RosterMember) {

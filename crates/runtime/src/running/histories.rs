@@ -7,7 +7,6 @@ use kvorum_member::consensus::History;
 use kvorum_member::core::Input;
 use kvorum_proto::ids::{LogIndex, MemberId};
 use kvorum_proto::raftpb::Entry;
-use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
@@ -88,12 +87,8 @@ fn is_same(ours: &Entry, theirs: &Entry) -> bool {
 }
 
 async fn committed_entry(member: &Member, up_to: LogIndex) -> Option<Entry> {
-    let (tell, told) = oneshot::channel();
-    member.inspect(move |core, _| {
-        // Who asked may have gone.
-        let _ = tell.send(core.committed_entry(up_to));
-    });
-    told.await.ok().flatten()
+    let entry = member.query(move |core| core.committed_entry(up_to));
+    entry.await.flatten()
 }
 
 #[cfg(test)]

@@ -56,7 +56,7 @@ impl PeerSecurity {
         }
         Ok(Self {
             server: server.map(Arc::new),
-            dialer: Dialer::new(client),
+            dialer: Dialer::new(client, config.local_address()),
         })
     }
 }

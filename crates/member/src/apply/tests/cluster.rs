@@ -234,6 +234,7 @@ fn members_of_old_releases_publish_themselves_without_an_envelope() {
         request("PUT", "/0/members/a/attributes", attributes),
         request("PUT", "/0/version", "3.4.0"),
         request("SYNC", "", ""),
+        request("QGET", "", ""),
     ] {
         let applied = world.apply.applied();
         world.entry(EntryType::EntryNormal, request.encode_to_vec());

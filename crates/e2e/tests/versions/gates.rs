@@ -1,0 +1,105 @@
+//! Feature gates and flags around defragmentation and peer connections.
+
+use std::net::TcpListener;
+
+use kvorum_e2e::cluster::Cluster;
+use kvorum_e2e::grpc::{Connection, Failure, block_on};
+use kvorum_e2e::hosts::Hosts;
+use kvorum_e2e::on_each_server;
+use kvorum_e2e::peers::{Subject, skip};
+use kvorum_e2e::server::Server;
+use kvorum_proto::health::HealthCheckResponse;
+use kvorum_proto::health::health_check_response::ServingStatus::{NotServing, Serving};
+
+use crate::{has_logged, metric};
+
+on_each_server!(peers_are_dialed_from_the_advertised_address);
+
+fn peers_are_dialed_from_the_advertised_address(subject: Subject) {
+    let Some(hosts) = Hosts::new(1) else {
+        return skip(
+            "peers_are_dialed_from_the_advertised_address",
+            "no network namespaces",
+        );
+    };
+    let Some(mut cluster) =
+        Cluster::prepare(&[subject], &["--feature-gates=SetMemberLocalAddr=true"])
+    else {
+        return;
+    };
+    cluster.settle(&hosts);
+    let peer = TcpListener::bind((hosts.test_address(), 0)).expect("a port");
+    peer.set_nonblocking(true).expect("a socket");
+    let advertised = hosts.add_address(0);
+    let url = format!("http://{advertised}:{}", cluster.peer_port(0));
+    let list = format!(
+        "n0={url},peer=http://{}",
+        peer.local_addr().expect("it is bound")
+    );
+    cluster.replace_flags(
+        0,
+        &[
+            "--initial-advertise-peer-urls",
+            &url,
+            "--initial-cluster",
+            &list,
+        ],
+    );
+    cluster.launch(0);
+    let (_, source) = cluster.wait("connection", || peer.accept().ok());
+    assert_eq!(source.ip().to_string(), advertised);
+}
+
+/// Not run on official servers, which skip a status that is over before it is sent.
+#[test]
+fn health_watchers_see_a_defragmentation() -> Result<(), Failure> {
+    let flags = ["--feature-gates=StopGRPCServiceOnDefrag=true"];
+    let server = Server::start(Subject::Kvorum, &flags).expect("ours is always there");
+    block_on(async {
+        let connection = Connection::open(server.port()).await?;
+        let mut watch = connection
+            .open_stream("grpc.health.v1.Health/Watch", &())
+            .await?;
+        watch.finish()?;
+        let mut next = async || {
+            let update = watch.next::<HealthCheckResponse>().await;
+            update.expect("an update").map(|update| update.status())
+        };
+        assert_eq!(next().await, Some(Serving));
+        connection
+            .call::<()>("etcdserverpb.Maintenance/Defragment", &())
+            .await?;
+        assert_eq!(
+            [next().await, next().await],
+            [Some(NotServing), Some(Serving)]
+        );
+        Ok(())
+    })
+}
+
+#[test]
+fn start_defragments_only_above_the_threshold() {
+    const MEGABYTE: u64 = 1 << 20;
+    let Some(mut cluster) = Cluster::start(&[Subject::Kvorum], &[]) else {
+        return;
+    };
+    let revision = block_on(async {
+        let connection = Connection::open(cluster.client_port(0)).await?;
+        for _ in 0..2 {
+            connection.put_bytes("k", MEGABYTE as usize).await?;
+        }
+        connection.put_bytes("k", 1).await
+    });
+    cluster.must(&["compact", &revision.expect("a put").to_string()]);
+    cluster.put("later", "v");
+    let mut size_after_start = |megabytes: &str| {
+        cluster.terminate(0);
+        cluster.add_flags(0, &["--bootstrap-defrag-threshold-megabytes", megabytes]);
+        cluster.restart(0);
+        cluster.put("started", "v");
+        metric(&cluster, 0, "etcd_mvcc_db_total_size_in_bytes")
+    };
+    assert!(size_after_start("3") > 2 * MEGABYTE);
+    assert!(size_after_start("1") < MEGABYTE);
+    assert!(has_logged(&cluster, 0, "Skipping defragmentation"));
+}

@@ -1,0 +1,106 @@
+//! Upgrades, downgrades and corruption checks, in clusters of official members and ours.
+
+mod corruption;
+mod digest;
+mod gates;
+mod rolling;
+
+use std::fs;
+use std::process::Command;
+use std::time::Duration;
+
+use kvorum_e2e::cluster::Cluster;
+use kvorum_e2e::process::run;
+use kvorum_e2e::{http, peers};
+use serde_json::Value;
+
+/// How long a log line or a command may take.
+const LIMIT: Duration = Duration::from_secs(120);
+
+/// The value that [`tamper`] replaces.
+const GENUINE: &str = "genuine-value";
+
+/// Converts the directory of a stopped member of ours for an official release.
+fn migrate(cluster: &Cluster, place: usize, version: &str) {
+    let mut command = Command::new(peers::etcdutl());
+    command.args(["migrate", "--to-etcd", version, "--data-dir"]);
+    let outcome = run(command.arg(cluster.data_directory(place)), "", LIMIT);
+    assert_eq!(outcome.code, Some(0), "{outcome:?}");
+}
+
+/// Stops a member and changes the value [`GENUINE`] in its data. Our own files have checksums, so the change is made in a
+/// database file, which a member of ours takes over at its next start.
+fn tamper(cluster: &mut Cluster, place: usize) {
+    // The member's log must say that the value is committed, and the commit index is written with later entries.
+    for _ in 0..2 {
+        cluster.must_on(place, &["put", "later", "v"]);
+    }
+    cluster.same_hash();
+    cluster.terminate(place);
+    let path = cluster.data_directory(place).join("member/snap/db");
+    if !path.exists() {
+        migrate(cluster, place, "3.7");
+    }
+    let mut file = fs::read(&path).expect("a database");
+    let is_value = |at: &usize| file[*at..].starts_with(GENUINE.as_bytes());
+    let offsets: Vec<usize> = (0..file.len()).filter(is_value).collect();
+    assert!(!offsets.is_empty(), "the value is not in the database");
+    for at in offsets {
+        file[at] = b'X';
+    }
+    fs::write(&path, file).expect("the database is writable");
+}
+
+/// The IDs of the members that have an alarm.
+fn alarms(cluster: &Cluster) -> Vec<String> {
+    let listed: Value = cluster.wait("list of alarms", || {
+        serde_json::from_str(&cluster.etcdctl(&["alarm", "list", "-w", "json"]).stdout).ok()
+    });
+    let id = |alarm: &Value| format!("{:x}", alarm["memberID"].as_u64().unwrap_or(0));
+    let alarms = listed["alarms"].as_array();
+    alarms.into_iter().flatten().map(id).collect()
+}
+
+fn wait_for_alarms(cluster: &Cluster) -> Vec<String> {
+    cluster.wait("alarm", || {
+        Some(alarms(cluster)).filter(|it| !it.is_empty())
+    })
+}
+
+/// Runs a command until it succeeds: on a busy machine its answer may be lost.
+fn retry(cluster: &Cluster, place: usize, arguments: &[&str]) {
+    cluster.wait(&arguments.join(" "), || {
+        (cluster.etcdctl_on(place, arguments).code == Some(0)).then_some(())
+    });
+}
+
+/// Waits until a member refuses a command with this text.
+fn assert_refused(cluster: &Cluster, place: usize, arguments: &[&str], text: &str) {
+    cluster.wait(text, || {
+        let outcome = cluster.etcdctl_on(place, arguments);
+        assert_ne!(outcome.code, Some(0), "{arguments:?}");
+        outcome.stderr.contains(text).then_some(())
+    });
+}
+
+fn page(cluster: &Cluster, place: usize, path: &str) -> http::Page {
+    http::get(cluster.client_port(place), path).expect("a page")
+}
+
+fn metric(cluster: &Cluster, place: usize, name: &str) -> u64 {
+    let samples = http::samples(&page(cluster, place, "/metrics").body);
+    samples.get(name).map_or(0, |value| *value as u64)
+}
+
+/// Whether any process of a member has logged this text.
+fn has_logged(cluster: &Cluster, place: usize, text: &str) -> bool {
+    cluster.log(place).iter().any(|line| line.contains(text))
+}
+
+/// Keeps a member in the lead until it has logged this text.
+fn lead_until(cluster: &Cluster, place: usize, text: &str) {
+    cluster.wait(text, || {
+        cluster.have_lead(place);
+        has_logged(cluster, place, text).then_some(())
+    });
+}

@@ -1,0 +1,201 @@
+//! Members are replaced one at a time under the recorder's load, which is paced to about 500 writes per second.
+
+use std::time::Instant;
+
+use kvorum_e2e::cluster::Cluster;
+use kvorum_e2e::peers::Subject::{self, Kvorum, Official351, Official371, Official3614};
+use kvorum_e2e::recorder::{Load, violations};
+
+use crate::{LIMIT, alarms, has_logged, lead_until, migrate, page, retry};
+
+/// Entries between two cuts of the log in memory.
+const SNAPSHOT_COUNT: u64 = 300;
+
+/// Entries that a leader keeps for slow followers. 3.5.1 has no flag for it.
+const CATCH_UP_ENTRIES: u64 = 500;
+const CATCH_UP_ENTRIES_3_5: u64 = 5_000;
+
+/// Writes that are acknowledged after each replacement.
+const WRITES_PER_STEP: u64 = 50;
+
+struct Rollout {
+    cluster: Cluster,
+    load: Load,
+    started: Instant,
+}
+
+impl Rollout {
+    /// Leases are left out at first: an old leader may deny a lease whose grant it has not applied yet.
+    fn start(subject: Subject, version: &str) -> Option<Self> {
+        let cluster = Cluster::start(
+            &[subject; 3],
+            &[&format!("--snapshot-count={SNAPSHOT_COUNT}")],
+        )?;
+        let addresses: Vec<_> = (0..3).map(|place| cluster.client_address(place)).collect();
+        let load = Load::start_without_leases(&addresses, 1);
+        let rollout = Self {
+            cluster,
+            load,
+            started: Instant::now(),
+        };
+        rollout.wait_for_version(version);
+        rollout.wait_for_writes(WRITES_PER_STEP);
+        Some(rollout)
+    }
+
+    fn wait_for_writes(&self, count: u64) {
+        let start = self.load.acknowledged();
+        // In steps, so that the time limit is one on progress.
+        for goal in (start..=start + count).step_by(WRITES_PER_STEP as usize) {
+            let is_reached = || (self.load.acknowledged() >= goal).then_some(());
+            self.cluster.wait("writes", is_reached);
+        }
+    }
+
+    fn wait_for_version(&self, version: &str) {
+        let field = format!(r#""etcdcluster":"{version}.0""#);
+        let has_it = |place| page(&self.cluster, place, "/version").body.contains(&field);
+        self.cluster
+            .wait(&field, || (0..3).all(has_it).then_some(()));
+    }
+
+    /// Stops a member, converts its directory for a release if one is given, and chooses the binary of its next start.
+    fn stop(&mut self, place: usize, convert_for: Option<&str>, next: Subject) {
+        self.cluster.terminate(place);
+        if let Some(version) = convert_for {
+            migrate(&self.cluster, place, version);
+        }
+        let replaced = self.cluster.replace_binary(place, next);
+        replaced.expect("the cluster was started with these releases");
+        let list = self.cluster.list();
+        self.cluster
+            .replace_flags(place, &["--initial-cluster", &list]);
+        if next != Official351 {
+            let flag = format!("--snapshot-catchup-entries={CATCH_UP_ENTRIES}");
+            self.cluster.add_flags(place, &[&flag]);
+        }
+    }
+
+    fn replace(&mut self, place: usize, convert_for: Option<&str>, next: Subject) {
+        self.stop(place, convert_for, next);
+        self.cluster.restart(place);
+        self.wait_for_writes(WRITES_PER_STEP);
+    }
+
+    /// Starts a stopped member so late that it needs a snapshot.
+    fn start_behind(&mut self, place: usize, kept_entries: u64) {
+        // An official leader keeps its whole log for 30 s after it has sent a snapshot to anybody.
+        for _ in 0..30 {
+            self.wait_for_writes(kept_entries + 2 * SNAPSHOT_COUNT);
+            let earlier = self.cluster.log(place).len();
+            self.cluster.restart(place);
+            self.wait_for_writes(WRITES_PER_STEP);
+            let log = self.cluster.log(place).split_off(earlier).concat();
+            if log.contains("received and saved database snapshot") {
+                return;
+            }
+            self.cluster.terminate(place);
+        }
+        panic!("member {place} never needed a snapshot");
+    }
+
+    fn downgrade(&self) {
+        self.cluster.wait("downgrade", || {
+            self.cluster.etcdctl(&["downgrade", "enable", "3.6"]);
+            let status = self
+                .cluster
+                .etcdctl_on(0, &["endpoint", "status", "-w", "json"]);
+            status
+                .stdout
+                .contains(r#""targetVersion":"3.6.0""#)
+                .then_some(())
+        });
+        self.wait_for_version("3.6");
+    }
+
+    fn finish(self) {
+        let Self {
+            cluster,
+            load,
+            started,
+        } = self;
+        eprintln!(
+            "{} writes in {:.0?}",
+            load.acknowledged(),
+            started.elapsed()
+        );
+        let found = violations(&load.finish());
+        assert!(found.is_empty(), "{}", found.join("\n"));
+        cluster.same_hash();
+        assert!(alarms(&cluster).is_empty());
+        assert!(!(0..3).any(|place| has_logged(&cluster, place, r#""digests":"#)));
+    }
+}
+
+#[test]
+fn cluster_rolls_from_3_5_to_ours_to_3_7_and_back_under_load() {
+    let Some(mut rollout) = Rollout::start(Official351, "3.5") else {
+        return;
+    };
+    rollout.stop(0, None, Kvorum);
+    rollout.start_behind(0, CATCH_UP_ENTRIES_3_5);
+    rollout.replace(1, None, Kvorum);
+    // The way back is open while an old member is left. 3.5 publishes itself with a v2 request, which ours has to apply.
+    rollout.cluster.have_lead(0);
+    rollout.replace(1, Some("3.5"), Official351);
+    rollout.replace(2, None, Kvorum);
+    rollout.wait_for_version("3.5");
+    rollout.replace(1, None, Kvorum);
+    rollout.wait_for_version("3.7");
+    rollout.load.use_leases();
+
+    for (convert_for, next) in [(Some("3.7"), Official371), (None, Kvorum)] {
+        rollout.stop(0, convert_for, next);
+        rollout.start_behind(0, CATCH_UP_ENTRIES);
+        rollout.replace(1, convert_for, next);
+        rollout.replace(2, convert_for, next);
+    }
+    rollout.finish();
+}
+
+#[test]
+fn cluster_of_3_6_is_upgraded_and_downgraded_under_load() {
+    let Some(mut rollout) = Rollout::start(Official3614, "3.6") else {
+        return;
+    };
+    rollout.replace(0, None, Kvorum);
+    rollout.replace(0, Some("3.6"), Official3614);
+    for place in 0..3 {
+        rollout.wait_for_version("3.6");
+        rollout.replace(place, None, Kvorum);
+    }
+    rollout.wait_for_version("3.7");
+
+    // A member that was stopped during a downgrade may come back as it was.
+    rollout.downgrade();
+    rollout.replace(0, None, Kvorum);
+    retry(&rollout.cluster, 0, &["downgrade", "cancel"]);
+    rollout.wait_for_version("3.7");
+
+    rollout.downgrade();
+    lead_until(
+        &rollout.cluster,
+        2,
+        "remotes server has mismatching etcd version",
+    );
+    for place in 0..3 {
+        let cluster = &rollout.cluster;
+        assert!(cluster.logs(place, "The server is ready to downgrade", LIMIT));
+        assert!(
+            page(cluster, place, "/version")
+                .body
+                .contains(r#""storage":"3.6.0""#)
+        );
+        rollout.replace(place, None, Official3614);
+    }
+    let has_ended = |place| has_logged(&rollout.cluster, place, "the cluster has been downgraded");
+    rollout.cluster.wait("end of the downgrade", || {
+        (0..3).any(has_ended).then_some(())
+    });
+    rollout.finish();
+}

@@ -1,0 +1,43 @@
+//! Logs changes of versions and CORRUPT alarms, with the messages that operators' scripts wait for.
+//!
+//! Source: etcd v3.7.1 `server/etcdserver/version/monitor.go`, `api/membership/cluster.go` (`SetVersion`).
+
+use kvorum_member::apply::ClusterState;
+use kvorum_member::backend::storage_version;
+use kvorum_member::cluster::{SERVER_VERSION, Version};
+use kvorum_proto::etcdserverpb::AlarmType;
+use kvorum_proto::ids::MemberId;
+use tracing::{info, warn};
+
+/// Logs an entry that set the cluster version.
+pub(super) fn version_set(from: Option<Version>, to: Version) {
+    match from {
+        None => info!(cluster_version = to.short(), "set initial cluster version"),
+        Some(from) if from == to => {}
+        Some(from) => info!(
+            from = from.short(),
+            to = to.short(),
+            "updated cluster version"
+        ),
+    }
+    let storage = storage_version(Some(to));
+    if storage != storage_version(from) {
+        info!(new_storage_version = %storage, "updated storage version");
+    }
+}
+
+/// Logs what an operator has to act on. `before` is `None` after a start; the states passed during a replay are left out.
+pub(super) fn changed(before: Option<&ClusterState>, now: &ClusterState) {
+    let reached = |cluster: &ClusterState| cluster.downgrade.reached(cluster.version);
+    if let Some(target) = reached(now)
+        && before.and_then(reached) != Some(target)
+    {
+        info!(target_version = %target, server_version = %SERVER_VERSION, "The server is ready to downgrade");
+    }
+    for alarm in now.alarms.list(AlarmType::Corrupt as i32) {
+        let member = MemberId(alarm.member_id);
+        if before.is_none_or(|before| !before.alarms.contains(member, alarm.alarm)) {
+            warn!(alarm = "CORRUPT", from = %member, "alarm raised");
+        }
+    }
+}

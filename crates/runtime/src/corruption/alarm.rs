@@ -1,0 +1,30 @@
+//! Raises the CORRUPT alarm.
+
+use kvorum_proto::etcdserverpb::alarm_request::AlarmAction;
+use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
+use kvorum_proto::etcdserverpb::{AlarmRequest, AlarmType};
+use kvorum_proto::ids::MemberId;
+use tracing::warn;
+
+use crate::Member;
+
+/// The member that an alarm names when no majority says who is wrong.
+pub(super) const WHOLE_CLUSTER: MemberId = MemberId(0);
+
+/// Raises the alarm for `culprit`, and returns whether it is active now.
+pub(super) async fn raise(member: &Member, culprit: MemberId) -> bool {
+    let alarm = AlarmType::Corrupt as i32;
+    if member.look(|view| view.cluster.alarms.contains(culprit, alarm)) {
+        return true;
+    }
+    let request = AlarmRequest {
+        action: AlarmAction::Activate as i32,
+        member_id: culprit.0,
+        alarm,
+    };
+    let raised = member.propose_and_wait(Payload::Alarm(request)).await;
+    if let Err(error) = &raised {
+        warn!(member_id = %culprit, %error, "failed to raise the CORRUPT alarm");
+    }
+    raised.is_ok()
+}

@@ -1,0 +1,180 @@
+//! etcd's three corruption checks: at start, periodic, and by the hashes of compactions.
+//!
+//! In all three the majority decides which member is wrong. etcd does so only for compactions; see COMPAT.md.
+//!
+//! Source: etcd v3.7.1 `server/etcdserver/corrupt.go`.
+
+use std::time::Duration;
+
+use kvorum_config::Span;
+use kvorum_member::divergence::Tally;
+use kvorum_mvcc::HashKv;
+use kvorum_proto::ids::MemberId;
+use tokio::time::sleep;
+use tracing::{error, info, warn};
+
+use super::alarm;
+use super::survey::{Ballot, Survey, Topic};
+use crate::Member;
+
+/// Pause before an initial check without a result is repeated.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// This member's data differs from a peer's, and no majority confirms it.
+#[derive(Debug, thiserror::Error)]
+#[error("{0} found data inconsistency with peers")]
+pub struct Inconsistent(MemberId);
+
+/// Compares the data with the peers that answer, once the log has been replayed (`InitialCorruptCheck`).
+///
+/// # Errors
+/// The member must not serve clients.
+pub async fn check_at_start(member: &Member) -> Result<(), Inconsistent> {
+    let local = member.identity().member;
+    let timeout = Span::from(member.settings().request_timeout);
+    info!(local_member_id = %local, %timeout, "starting initial corruption check");
+    member.wait_for_replay().await;
+    let survey = loop {
+        match survey(member, "initial", Topic::Current).await {
+            Some(survey) => break survey,
+            None if member.is_stopping() => return Ok(()),
+            None => sleep(RETRY_PAUSE).await,
+        }
+    };
+    for (peer, _, theirs) in survey.mismatches() {
+        warn!(
+            local_member_id = %local,
+            local_member_revision = survey.ours.revision,
+            local_member_compact_revision = survey.ours.compact_revision,
+            local_member_hash = survey.ours.hash,
+            remote_peer_id = %peer,
+            remote_peer_revision = theirs.current_revision,
+            remote_peer_hash = theirs.hash.hash,
+            "found different hash values from remote peer"
+        );
+    }
+    if survey.tally == Tally::Split || survey.culprits().contains(&local) {
+        let error = Inconsistent(local);
+        error!(%error, "checkInitialHashKV failed");
+        return Err(error);
+    }
+    info!(local_member_id = %local, "initial corruption checking passed; no corruption");
+    Ok(())
+}
+
+/// Compares the current data of all members at this interval, while this member leads (`--corrupt-check-time`).
+pub async fn check_periodically(member: Member, interval: Duration) {
+    let local = member.identity().member;
+    info!(local_member_id = %local, interval = %Span::from(interval), "enabled corruption checking");
+    while member.next_turn_as_leader(interval).await {
+        let Some(survey) = survey(&member, "periodic", Topic::Linearizable).await else {
+            continue;
+        };
+        for (peer, ballot, theirs) in survey.mismatches() {
+            let rule = match ballot {
+                Ballot::Hash(_) => "same compact revision then hashes must match",
+                Ballot::RevisionAhead => {
+                    "revision from follower must be less than or equal to leader's"
+                }
+                Ballot::CompactionAhead => {
+                    "compact revision from follower must be less than or equal to leader's"
+                }
+            };
+            warn!(
+                leader_revision = survey.ours.revision,
+                leader_compact_revision = survey.ours.compact_revision,
+                leader_hash = survey.ours.hash,
+                follower_revision = theirs.current_revision,
+                follower_compact_revision = theirs.hash.compact_revision,
+                follower_hash = theirs.hash.hash,
+                follower_peer_id = %peer,
+                "{rule}"
+            );
+        }
+        raise_alarms(&member, &survey).await;
+        info!(
+            number_of_peers_checked = survey.ballots.len(),
+            "finished peer corruption check"
+        );
+    }
+}
+
+/// Compares the hashes of new compactions at this interval, while this member leads (`CompactHashCheck`).
+pub async fn check_compactions(member: Member, interval: Duration) {
+    // The newest compaction that all members agreed on.
+    let mut agreed = 0;
+    while member.next_turn_as_leader(interval).await {
+        info!(local_member_id = %member.identity().member, "starting compact hash check");
+        let mut hashes = member.view().compaction_hashes();
+        hashes.retain(|hash| hash.revision > agreed);
+        let mut checked = 0;
+        for hash in hashes.into_iter().rev() {
+            checked += 1;
+            match all_agree(&member, hash).await {
+                Some(true) => agreed = hash.revision,
+                Some(false) => {}
+                None => continue,
+            }
+            break;
+        }
+        info!(
+            number_of_hashes_checked = checked,
+            "finished compaction hash check"
+        );
+    }
+}
+
+/// Compares the hash of one compaction, and raises alarms. Returns `None` if some members could not be compared.
+async fn all_agree(member: &Member, hash: HashKv) -> Option<bool> {
+    let survey = survey(member, "compaction", Topic::Compaction(hash)).await?;
+    for (peer, _, theirs) in survey.mismatches() {
+        error!(
+            leader_id = %member.identity().member,
+            leader_revision = hash.revision,
+            leader_compact_revision = hash.compact_revision,
+            leader_hash = hash.hash,
+            peer_hash = theirs.hash.hash,
+            peer_ids = %peer,
+            quorum_exist = survey.tally != Tally::Split,
+            "Detected compaction hash mismatch"
+        );
+    }
+    if !survey.culprits().is_empty() {
+        raise_alarms(member, &survey).await;
+        return Some(false);
+    }
+    let (revision, number_of_peers_checked) = (hash.revision, survey.ballots.len());
+    if survey.skipped > 0 {
+        warn!(
+            revision,
+            number_of_peers_checked,
+            "skipped revision in compaction hash check; was not able to check all peers"
+        );
+        return None;
+    }
+    info!(
+        revision,
+        number_of_peers_checked, "successfully checked hash on whole cluster"
+    );
+    Some(true)
+}
+
+/// Takes a survey and counts its result under the name of the check.
+async fn survey(member: &Member, check: &str, topic: Topic) -> Option<Survey> {
+    let survey = Survey::confirmed(member, topic).await;
+    let result = match &survey {
+        Some(survey) if !survey.culprits().is_empty() => "mismatch",
+        Some(survey) if survey.skipped == 0 => "match",
+        _ => "incomplete",
+    };
+    let counters = &member.metrics().corruption_checks;
+    counters.with(&[check, result]).increment();
+    survey
+}
+
+/// An alarm that cannot be raised now is raised by the next check.
+async fn raise_alarms(member: &Member, survey: &Survey) {
+    for &culprit in survey.culprits() {
+        alarm::raise(member, culprit).await;
+    }
+}

@@ -1,0 +1,12 @@
+//! Compares this member's data with that of its peers, and raises the CORRUPT alarm when they differ.
+//!
+//! `checks` has etcd's three checks, which compare hashes of the whole key history (`survey`) and work with official
+//! members. `digest` compares the result of each log entry among members of ours.
+
+mod alarm;
+mod checks;
+mod digest;
+mod survey;
+
+pub use checks::{Inconsistent, check_at_start, check_compactions, check_periodically};
+pub use digest::compare_digests;

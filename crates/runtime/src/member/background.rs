@@ -1,0 +1,94 @@
+//! What background tasks need from the member.
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use kvorum_member::apply::{RequestError, Response};
+use kvorum_member::core::Core;
+use kvorum_mvcc::{HashKv, View};
+use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::sleep;
+
+use super::Member;
+
+/// Hashes that are computed at once for corruption checks. Further ones wait.
+const HASHES_AT_ONCE_MAX: usize = 2;
+
+const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+impl Member {
+    /// Runs `query` on the core thread, between two steps. Returns `None` if the member is stopping.
+    pub(crate) async fn query<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&Core) -> T + Send + 'static,
+    ) -> Option<T> {
+        let (sender, receiver) = oneshot::channel();
+        self.inspect(move |core, _| _ = sender.send(query(core)));
+        receiver.await.ok()
+    }
+
+    /// Waits until the entries that were committed before the start are applied, or the member stops.
+    pub async fn wait_for_replay(&self) {
+        while self.query(|core| core.replay().is_some()).await == Some(true) {
+            sleep(REPLAY_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Proposes a request on behalf of the server and waits for its result.
+    pub(crate) async fn propose_and_wait(
+        &self,
+        payload: Payload,
+    ) -> Result<Response, RequestError> {
+        let (sender, receiver) = oneshot::channel();
+        self.propose_inside(payload, move |outcome| _ = sender.send(outcome));
+        receiver.await.unwrap_or(Err(RequestError::Stopped))
+    }
+
+    /// Sleeps for one `interval` after another until this member leads. Returns false if it stops instead.
+    pub(crate) async fn next_turn_as_leader(&self, interval: Duration) -> bool {
+        loop {
+            sleep(interval).await;
+            if self.is_stopping() || self.is_leader() {
+                return !self.is_stopping();
+            }
+        }
+    }
+
+    /// Computes [`View::hash_kv`], which reads the whole store, on a thread that delays neither connections nor the exit
+    /// of the process. A damaged file stops the member.
+    pub(crate) async fn hash_kv(&self, keys: View, revision: i64) -> Result<HashKv, RequestError> {
+        static THREADS: Semaphore = Semaphore::const_new(HASHES_AT_ONCE_MAX);
+        let permit = THREADS.acquire().await;
+        let started = Instant::now();
+        let (sender, receiver) = oneshot::channel();
+        let thread = std::thread::Builder::new().name("hash".to_owned());
+        let spawned = thread.spawn(move || {
+            let _ = sender.send(keys.hash_kv(revision).map_err(RequestError::from));
+            drop(permit);
+        });
+        spawned.map_err(|_| RequestError::TooManyRequests)?;
+        let hash = receiver.await.unwrap_or(Err(RequestError::Stopped));
+        match hash {
+            Ok(_) => self
+                .metrics()
+                .hash_revision
+                .observe_duration(started.elapsed()),
+            Err(RequestError::Damaged(damage)) => self.disk_failed(damage.to_string()),
+            Err(_) => {}
+        }
+        hash
+    }
+
+    /// Whether the majority has outvoted this member's state. It then serves no data until the process ends.
+    #[must_use]
+    pub fn has_diverged(&self) -> bool {
+        self.0.diverged.load(Ordering::Relaxed)
+    }
+
+    /// Stops serving data. Watch streams end, so that their clients resume on another member.
+    pub(crate) fn mark_diverged(&self) {
+        self.0.diverged.store(true, Ordering::Relaxed);
+        self.watch().stop();
+    }
+}

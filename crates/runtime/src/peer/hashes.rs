@@ -1,0 +1,88 @@
+//! Requests for a peer's HashKV.
+//!
+//! Source: etcd v3.7.1 `server/etcdserver/corrupt.go` (`HashByRev`).
+
+use std::io;
+use std::time::Duration;
+
+use kvorum_mvcc::HashKv;
+use kvorum_proto::ids::ClusterId;
+use kvorum_transport::{AnswerBody, OutgoingRequest};
+use serde_json::{Value, json};
+
+use super::Dialer;
+use super::ask::{send, unexpected};
+
+pub(crate) const PATH: &str = "/members/hashkv";
+
+/// The answer of a member that has not reached the revision.
+pub(crate) const FUTURE_REVISION: &str = "mvcc: required revision is a future revision";
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PeerHash {
+    pub(crate) hash: HashKv,
+    /// The peer's newest revision.
+    pub(crate) current_revision: i64,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HashError {
+    #[error("the peer has not reached the revision")]
+    Behind,
+    #[error(transparent)]
+    Other(#[from] io::Error),
+}
+
+/// Asks a peer for its hash at `revision` (0 for its newest), trying each of its URLs for at most `limit`.
+pub(crate) async fn ask(
+    dialer: &Dialer,
+    urls: &[String],
+    cluster: ClusterId,
+    revision: i64,
+    limit: Duration,
+) -> Result<PeerHash, HashError> {
+    let mut failure = io::Error::other("the peer has no URL");
+    for url in urls {
+        let request = OutgoingRequest {
+            method: "GET",
+            path: PATH.to_owned(),
+            headers: vec![
+                ("Content-Type", "application/json".to_owned()),
+                ("X-Etcd-Cluster-ID", cluster.to_string()),
+            ],
+            body: AnswerBody::Whole(json!({"revision": revision}).to_string().into()),
+        };
+        failure = match send(dialer, url, request, limit).await {
+            Ok(answer) if answer.body.starts_with(FUTURE_REVISION.as_bytes()) => {
+                return Err(HashError::Behind);
+            }
+            Ok(answer) if answer.status != 200 => unexpected(&answer),
+            // Early releases of 3.5 answer without checking the cluster ID.
+            Ok(answer) if answer.cluster != Some(cluster) => {
+                io::Error::other("cluster ID mismatch")
+            }
+            Ok(answer) => match decode(&answer.body, revision) {
+                Some(hash) => return Ok(hash),
+                None => io::Error::other("the answer is not a hash"),
+            },
+            Err(error) => error,
+        };
+    }
+    Err(failure.into())
+}
+
+/// Official members omit fields that are 0, and do not report the hashed revision before 3.6.
+fn decode(body: &[u8], asked: i64) -> Option<PeerHash> {
+    let fields: Value = serde_json::from_slice(body).ok()?;
+    let number = |name: &str| fields.get(name).map_or(Some(0), Value::as_i64);
+    let current_revision = fields["header"]["revision"].as_i64()?;
+    let hash = HashKv {
+        hash: u32::try_from(number("hash")?).ok()?,
+        revision: if asked == 0 { current_revision } else { asked },
+        compact_revision: number("compact_revision")?,
+    };
+    Some(PeerHash {
+        hash,
+        current_revision,
+    })
+}

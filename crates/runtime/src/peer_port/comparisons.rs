@@ -1,0 +1,90 @@
+//! Answers the requests with which peers compare their data with this member's.
+
+use kvorum_member::apply::RequestError;
+use kvorum_member::divergence::DIGEST_SCHEME;
+use kvorum_transport::{HttpBody, HttpRequest, HttpResponse, answers};
+use serde_json::{Value, json};
+
+use crate::Member;
+use crate::peer::{digests, hashes};
+
+/// Longest request for a hash, in bytes.
+const HASH_BYTES_MAX: usize = 4 * 1024;
+
+pub(super) async fn hash_kv(
+    member: &Member,
+    request: &HttpRequest,
+    body: HttpBody,
+) -> HttpResponse {
+    if let Some(refusal) = refusal(member, request) {
+        return refusal;
+    }
+    let Ok(bytes) = body.whole(HASH_BYTES_MAX).await else {
+        return answers::error(400, "error reading body");
+    };
+    let asked = serde_json::from_slice::<Value>(&bytes).ok();
+    let asked = asked.and_then(|asked| asked.get("revision").map_or(Some(0), Value::as_i64));
+    let Some(revision) = asked else {
+        return answers::error(400, "error unmarshalling request");
+    };
+    let keys = member.view();
+    let current_revision = keys.current_revision();
+    match member.hash_kv(keys, revision).await {
+        Ok(hash) => {
+            let identity = member.identity();
+            let answer = json!({
+                "header": {
+                    "cluster_id": identity.cluster.0,
+                    "member_id": identity.member.0,
+                    "revision": current_revision,
+                },
+                "hash": hash.hash,
+                "compact_revision": hash.compact_revision,
+                "hash_revision": hash.revision,
+            });
+            answers::ok("application/json", answer.to_string())
+        }
+        Err(RequestError::Compacted { .. }) => {
+            answers::error(400, "mvcc: required revision has been compacted")
+        }
+        Err(RequestError::FutureRevision { .. }) => answers::error(400, hashes::FUTURE_REVISION),
+        Err(error) => answers::error(500, &error.to_string()),
+    }
+}
+
+pub(super) async fn digest(member: &Member, request: &HttpRequest) -> HttpResponse {
+    if let Some(refusal) = refusal(member, request) {
+        return refusal;
+    }
+    let Some((scheme, span)) = digests::parse_query(&request.query) else {
+        return answers::error(400, "scheme, from and to must be numbers");
+    };
+    if scheme != u64::from(DIGEST_SCHEME) || !member.settings().compares_digests {
+        return answers::error(404, "no digests of this scheme");
+    }
+    if member.has_diverged() {
+        return answers::error(digests::STATUS_DIVERGED, "this member has diverged");
+    }
+    let digest = member.query(move |core| core.apply().trail().digest(span));
+    match digest.await.flatten() {
+        Some(digest) => answers::ok("application/json", digests::encode(digest)),
+        None => answers::error(404, "no digests of these entries"),
+    }
+}
+
+/// Refuses other methods than GET, and requests meant for another cluster or member.
+fn refusal(member: &Member, request: &HttpRequest) -> Option<HttpResponse> {
+    let differs = |header, own: String| {
+        let named = request.header(header);
+        named.is_some_and(|named| !named.is_empty() && named != own)
+    };
+    if request.method != "GET" {
+        Some(answers::method_not_allowed("GET"))
+    } else if differs("x-etcd-cluster-id", member.identity().cluster.to_string()) {
+        Some(answers::error(412, "cluster ID mismatch"))
+    } else if differs("x-raft-to", member.identity().member.to_string()) {
+        Some(answers::error(412, "to field mismatch"))
+    } else {
+        None
+    }
+}

@@ -1,0 +1,60 @@
+//! Leaves a data directory that the older release can start on, when the member is stopped during a downgrade.
+//!
+//! etcd's procedure is to enable the downgrade, stop a member and start the older binary on its directory. So the member
+//! does on its way out what `etcdutl migrate --to-etcd` does. It first replaces its process with a fresh copy of the
+//! program, because threads that write segments are not waited for at shutdown and must not run during the conversion.
+
+use std::ffi::OsString;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Command, ExitCode};
+
+use kvorum_config::{Config, STATUS_FAILED};
+use kvorum_logging::{Line, with_causes};
+use kvorum_member::cluster::Version;
+use kvorum_runtime::data_directory::DataDirectory;
+
+/// The first argument of the converting process. Version, data directory and log directory follow, because the
+/// configuration file may already have been edited for the older release.
+const CONVERT: &str = "kvorum-convert-for-downgrade";
+
+/// The running program, even if its file has already been replaced by the older release.
+const THIS_PROGRAM: &str = "/proc/self/exe";
+
+/// Replaces this process with one that converts the data directory. Returns only if that fails.
+pub(crate) fn exec_conversion(config: &Config, target: Version) -> ExitCode {
+    let mut command = Command::new(THIS_PROGRAM);
+    command.arg0("etcd").arg(CONVERT).arg(target.to_string());
+    command.arg(&config.data_dir).arg(config.wal_directory());
+    failed(&command.exec().into())
+}
+
+/// Converts the data directory if these are the arguments of [`exec_conversion`].
+pub(crate) fn convert_if_asked(arguments: &[OsString]) -> Option<ExitCode> {
+    let [command, target, data, log] = arguments else {
+        return None;
+    };
+    (command == CONVERT).then(|| {
+        let converted = convert(&target.to_string_lossy(), data.as_ref(), log.as_ref());
+        converted.map_or_else(|error| failed(&error), |()| ExitCode::SUCCESS)
+    })
+}
+
+fn convert(target: &str, data: &Path, log: &Path) -> anyhow::Result<()> {
+    Line::info("converting the data directory for the downgrade")
+        .text("target-version", target)
+        .write();
+    let given = DataDirectory::open(data)?.give_back(log, target.parse()?)?;
+    Line::info("wrote the data directory of an official etcd server")
+        .text("database", given.database.display())
+        .text("kept", given.kept.display())
+        .write();
+    Ok(())
+}
+
+fn failed(error: &anyhow::Error) -> ExitCode {
+    Line::fatal("cannot convert the data directory; run `etcdutl migrate --to-etcd` before starting the older release")
+        .field("error", with_causes(&**error))
+        .write();
+    ExitCode::from(STATUS_FAILED)
+}

@@ -1,0 +1,57 @@
+//! The checks and maintenance that flags ask for, at start and in the background.
+
+use kvorum_config::{Config, Gate};
+use kvorum_runtime::corruption::{self, Inconsistent};
+use kvorum_runtime::{Member, versions};
+use tokio::sync::oneshot;
+use tracing::info;
+
+/// Starts the tasks that compare versions and data with the peers.
+pub(crate) fn spawn_monitors(config: &Config, member: &Member) {
+    tokio::spawn(versions::monitor(member.clone()));
+    let interval = config.downgrade_check_time.to_duration();
+    if !interval.is_zero() {
+        tokio::spawn(versions::monitor_downgrade(member.clone(), interval));
+    }
+    let interval = config.corrupt_check_time.to_duration();
+    if !interval.is_zero() {
+        tokio::spawn(corruption::check_periodically(member.clone(), interval));
+    }
+    if config.feature_gates.enabled(Gate::CompactHashCheck) {
+        let interval = config.compact_hash_check_time.to_duration();
+        tokio::spawn(corruption::check_compactions(member.clone(), interval));
+    }
+    if config.kvorum_digest {
+        tokio::spawn(corruption::compare_digests(member.clone()));
+    }
+}
+
+/// Does what has to happen before a member that was restarted on existing data serves clients.
+pub(crate) async fn after_restart(config: &Config, member: &Member) -> Result<(), Inconsistent> {
+    let threshold_megabytes = config.bootstrap_defrag_threshold_megabytes;
+    if threshold_megabytes > 0 {
+        defragment(member, threshold_megabytes.saturating_mul(1 << 20)).await;
+    }
+    if config.feature_gates.enabled(Gate::InitialCorruptCheck) {
+        corruption::check_at_start(member).await?;
+    }
+    Ok(())
+}
+
+/// Source: etcd v3.7.1 `server/etcdserver/bootstrap.go` (`maybeDefragBackend`).
+async fn defragment(member: &Member, threshold_bytes: u64) {
+    member.wait_for_replay().await;
+    let sizes = member.view().sizes();
+    if sizes.total_bytes - sizes.in_use_bytes < threshold_bytes {
+        return info!(
+            current_db_size_bytes = sizes.total_bytes,
+            current_db_size_in_use_bytes = sizes.in_use_bytes,
+            bootstrap_defrag_threshold_bytes = threshold_bytes,
+            "Skipping defragmentation"
+        );
+    }
+    let (sender, done) = oneshot::channel();
+    member.defragment(move || _ = sender.send(()));
+    // A member that is stopping does not answer.
+    let _ = done.await;
+}
