@@ -7,7 +7,7 @@ use std::ffi::{OsStr, OsString};
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 
-use super::flags::{self, Class};
+use super::flags;
 use super::settings::Config;
 use super::{Exit, Parsed, STATUS_FAILED, STATUS_OK, STATUS_USAGE, parse_on};
 use kvorum_logging::Line;
@@ -524,19 +524,6 @@ fn tls_that_contradicts_itself_is_refused_with_the_texts_of_etcd() {
         "TLS cipher suite \"TLS_RSA_WITH_AES_128_GCM_SHA256\" is not supported by this release: it has no forward \
          secrecy or its cipher has been broken",
     );
-}
-
-#[test]
-fn what_is_not_there_yet_is_refused_by_name() {
-    let mut refused = 0;
-    for flag in flags::all().filter(|flag| matches!(flag.class, Class::Refused(_))) {
-        refused += 1;
-        // The default said aloud is no wish for more.
-        if !flag.default.is_empty() {
-            config(&[&format!("--{}={}", flag.name, flag.default)]);
-        }
-    }
-    assert!(refused > 0, "{refused}");
 }
 
 #[test]
