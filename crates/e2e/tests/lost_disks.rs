@@ -422,7 +422,8 @@ fn member_that_missed_a_restore_keeps_its_data() {
     assert_eq!(cluster.must(&["get", "other0"]), "");
 }
 
-/// It keeps the cluster's ID and goes on at the same indexes, but does not count this member any more.
+/// The survivor keeps the cluster's ID and has other entries at the same indexes. The member that restarts must not blame
+/// its own disk for that: it learns that it was removed, and exits normally.
 #[test]
 fn member_restarts_beside_a_survivor_that_split_off() {
     let Some(mut cluster) = Cluster::start(&[Subject::Kvorum; 3], &[]) else {
@@ -430,17 +431,17 @@ fn member_restarts_beside_a_survivor_that_split_off() {
     };
     put_some(&cluster, "k", 5);
     cluster.terminate(2);
+    put_some(&cluster, "majority", 20);
+    cluster.terminate(0);
+    cluster.terminate(1);
     cluster.replace_flags(2, &["--force-new-cluster"]);
-    cluster.launch(2);
-    cluster.wait_ready(2);
-    for number in 0..20 {
-        let key = format!("other{number}");
-        for place in [0, 2] {
-            cluster.must_on(place, &["put", &key, "v"]);
-        }
-    }
-    cluster.restart(0);
-    cluster.must_on(0, &["put", "last", "v"]);
+    cluster.restart(2);
+    put_some(&cluster, "survivor", 20);
+    cluster.launch(0);
+    let (status, _) = cluster.wait_exit(0);
+    let log = cluster.log(0).join("\n");
+    assert!(status.success(), "{log}");
+    assert!(log.contains("permanently removed"), "{log}");
 }
 
 /// It answers its peers while it waits for a leader, and knows nobody until it has one.
