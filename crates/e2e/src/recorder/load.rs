@@ -60,6 +60,8 @@ pub(super) struct Shared {
     pub(super) patience: Duration,
     /// Least time between two requests of a worker.
     beat: Duration,
+    /// The average rate below which workers ignore `beat`; 0 for never.
+    writes_per_second: u64,
     pub(super) stop: AtomicBool,
     pub(super) uses_leases: AtomicBool,
     /// Requests answered so far.
@@ -88,6 +90,7 @@ impl Shared {
             workers: CLUSTER_WORKERS,
             patience: CLUSTER_PATIENCE,
             beat: CLUSTER_BEAT,
+            writes_per_second: 0,
             stop: AtomicBool::new(false),
             uses_leases: AtomicBool::new(true),
             answered: AtomicU64::new(0),
@@ -129,6 +132,11 @@ impl Shared {
         all.min().unwrap_or_default()
     }
 
+    pub(super) fn is_behind_rate(&self) -> bool {
+        let due = self.writes_per_second * self.now().as_millis() as u64 / 1000;
+        self.acknowledged.load(Ordering::Relaxed) < due
+    }
+
     pub(super) fn beat(&self) -> Interval {
         let mut beat = interval(self.beat);
         beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -166,10 +174,14 @@ impl Load {
         Self::start_with(Shared::new(members), seed, Size::Small)
     }
 
-    /// Like [`start_on`](Self::start_on), but with puts in place of lease requests until [`use_leases`](Self::use_leases).
-    pub fn start_without_leases(members: &[SocketAddr], seed: u64) -> Self {
-        let shared = Shared::new(members);
-        shared.uses_leases.store(false, Ordering::Relaxed);
+    /// Like [`start_on`](Self::start_on), but workers skip their pauses while the average is below `writes_per_second`, and
+    /// send puts in place of lease requests until [`use_leases`](Self::use_leases).
+    pub fn start_at_rate(members: &[SocketAddr], seed: u64, writes_per_second: u64) -> Self {
+        let shared = Shared {
+            writes_per_second,
+            uses_leases: AtomicBool::new(false),
+            ..Shared::new(members)
+        };
         Self::start_with(shared, seed, Size::Small)
     }
 

@@ -91,7 +91,9 @@ impl Worker {
         while let Some(connection) = connect(&mut place, &shared).await {
             let mut beat = shared.beat();
             while !shared.stop.load(Ordering::Relaxed) {
-                beat.tick().await;
+                if !shared.is_behind_rate() {
+                    beat.tick().await;
+                }
                 // Without an answer nobody knows what became of it; the next connection goes on.
                 let Ok(Ok(())) = timeout(shared.patience, self.request(&connection)).await else {
                     place += 1;

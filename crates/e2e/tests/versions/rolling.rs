@@ -1,4 +1,4 @@
-//! Members are replaced one at a time under the recorder's load, which is paced to about 500 writes per second.
+//! Members are replaced one at a time under the recorder's load.
 
 use std::time::Instant;
 
@@ -7,6 +7,9 @@ use kvorum_e2e::peers::Subject::{self, Kvorum, Official351, Official371, Officia
 use kvorum_e2e::recorder::{Load, violations};
 
 use crate::{LIMIT, alarms, has_logged, lead_until, migrate, page, retry};
+
+/// The average that the load aims for. A busy machine may not reach it.
+const WRITES_PER_SECOND: u64 = 500;
 
 /// Entries between two cuts of the log in memory.
 const SNAPSHOT_COUNT: u64 = 300;
@@ -32,7 +35,7 @@ impl Rollout {
             &[&format!("--snapshot-count={SNAPSHOT_COUNT}")],
         )?;
         let addresses: Vec<_> = (0..3).map(|place| cluster.client_address(place)).collect();
-        let load = Load::start_without_leases(&addresses, 1);
+        let load = Load::start_at_rate(&addresses, 1, WRITES_PER_SECOND);
         let rollout = Self {
             cluster,
             load,
