@@ -7,6 +7,7 @@ mod arrows;
 mod codegen;
 mod compat;
 mod cycles;
+mod lint;
 mod peers;
 mod planted;
 mod programs;
@@ -22,6 +23,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
 
   codegen [--check]   generate crates/proto from proto/*.proto, or check that it is fresh
   tidy                arrows between crates, file sizes, left-over markers, COMPAT.md rows
+  lint                ruff and mypy on the Python code, gofmt and go vet on the Go code
   peers               fetch and build what the end-to-end tests run against, into target/peers
   sim [--seeds N,A..B,...] [--seconds N] [--mix quiet|rough|hostile] [--members N] [--find N] [--pairs] [--verbose]
                       simulated clusters from seeds; --verbose shows the event log of each run
@@ -42,6 +44,7 @@ fn main() -> ExitCode {
         ["codegen"] => codegen::write(),
         ["codegen", "--check"] => codegen::check(),
         ["tidy"] => tidy::run(),
+        ["lint"] => lint::run(),
         ["peers"] => peers::set_up(),
         ["sim", words @ ..] => sim::run(words),
         ["test", stages @ ..] => test::run(stages),

@@ -118,9 +118,11 @@ const PEERS: [Peer; 11] = [
 /// Makes every peer that is missing or stale, and writes down those that cannot be had.
 ///
 /// # Errors
-/// Only when `target/peers` itself cannot be written.
+/// `target/peers` cannot be written, or `openssl` or `xz` is missing and cannot be installed.
 pub(crate) fn set_up() -> Result<()> {
     fs::create_dir_all(peers())?;
+    ensure_command("openssl", &["openssl"])?;
+    ensure_command("xz", &["xz-utils"])?;
     let mut skipped = String::new();
     for peer in &PEERS {
         match peer.make() {
@@ -203,7 +205,7 @@ fn go_build(source: &str, output_and_packages: &[&Path]) -> Result<()> {
 }
 
 /// A Go toolchain: the machine's own where it is new enough, else one from the Python registry.
-fn go() -> Result<PathBuf> {
+pub(crate) fn go() -> Result<PathBuf> {
     for candidate in ["go", "/usr/local/go/bin/go"] {
         let Ok(version) = output(Command::new(candidate).args(["env", "GOVERSION"])) else {
             continue;
@@ -344,7 +346,7 @@ fn build_rust_client(folder: &Path) -> Result<()> {
     Ok(())
 }
 
-fn python_packages(folder: &Path, requirements: &str) -> Result<()> {
+pub(crate) fn python_packages(folder: &Path, requirements: &str) -> Result<()> {
     virtual_environment(folder)?;
     run(pip(folder, "install")
         .arg("-r")
@@ -422,7 +424,7 @@ fn run(command: &mut Command) -> Result<()> {
 }
 
 /// Runs a command to its end and returns what it wrote to its standard output.
-fn output(command: &mut Command) -> Result<String> {
+pub(crate) fn output(command: &mut Command) -> Result<String> {
     let name = command.get_program().to_string_lossy().into_owned();
     let done = command.output().with_context(|| format!("start {name}"))?;
     if !done.status.success() {

@@ -101,6 +101,10 @@ const STAGES: &[Stage] = &[
         work: Work::Cargo(&["xtask", "peers"], &[]),
     },
     Stage {
+        name: "lint",
+        work: Work::Cargo(&["xtask", "lint"], &[]),
+    },
+    Stage {
         name: "end-to-end",
         work: Work::Tests(|package| package == END_TO_END, &["--test-threads=2"]),
     },

@@ -6,7 +6,7 @@ import sys
 import aetcd
 
 
-async def keys(client):
+async def keys(client: aetcd.Client) -> None:
     await client.put("python/ä".encode(), b"eins")
     await client.put("python/ä".encode(), b"zwei")
     await client.put(b"python/b", b"drei")
@@ -17,7 +17,7 @@ async def keys(client):
     print("missing", await client.get(b"python/none"))
 
 
-async def transaction(client):
+async def transaction(client: aetcd.Client) -> None:
     for _ in range(2):
         succeeded, responses = await client.transaction(
             compare=[client.transactions.value(b"python/b") == b"drei"],
@@ -27,7 +27,7 @@ async def transaction(client):
         print("succeeded", succeeded, "answers", len(responses))
 
 
-async def watch(client):
+async def watch(client: aetcd.Client) -> None:
     events = await client.watch_prefix(b"python/w")
     await client.put(b"python/w1", b"x")
     await client.delete(b"python/w1")
@@ -40,7 +40,7 @@ async def watch(client):
     await events.cancel()
 
 
-async def lease(client):
+async def lease(client: aetcd.Client) -> None:
     granted = await client.lease(60)
     await client.put(b"python/leased", b"x", lease=granted)
     print("ttl", (await granted.refresh()).TTL)
@@ -48,7 +48,7 @@ async def lease(client):
     print("left", await client.get(b"python/leased"))
 
 
-async def main(port):
+async def main(port: int) -> None:
     async with aetcd.Client(host="127.0.0.1", port=port, timeout=60) as client:
         for part in (keys, transaction, watch, lease):
             await part(client)

@@ -3,9 +3,10 @@
 import sys
 
 import etcd3
+import grpc
 
 
-def keys(client):
+def keys(client: etcd3.Etcd3Client) -> None:
     client.put("python3/ä", "eins")
     client.put("python3/ä", "zwei")
     client.put("python3/b", "drei")
@@ -16,7 +17,7 @@ def keys(client):
     print("deleted", client.delete("python3/b"), client.delete("python3/b"))
 
 
-def transaction(client):
+def transaction(client: etcd3.Etcd3Client) -> None:
     for _ in range(2):
         succeeded, answers = client.transaction(
             compare=[client.transactions.version("python3/t") == 0],
@@ -26,7 +27,7 @@ def transaction(client):
         print("succeeded", succeeded, "answers", len(answers))
 
 
-def watch(client):
+def watch(client: etcd3.Etcd3Client) -> None:
     events, cancel = client.watch_prefix("python3/w")
     client.put("python3/w1", "x")
     client.delete("python3/w1")
@@ -36,7 +37,7 @@ def watch(client):
     cancel()
 
 
-def lease(client):
+def lease(client: etcd3.Etcd3Client) -> None:
     granted = client.lease(60)
     client.put("python3/leased", "x", lease=granted)
     print("granted", granted.granted_ttl, "keys", [key.decode() for key in granted.keys])
@@ -45,13 +46,13 @@ def lease(client):
     print("left", client.get("python3/leased"))
 
 
-def lock(client):
+def lock(client: etcd3.Etcd3Client) -> None:
     with client.lock("python3", ttl=30) as held:
         print("held", held.is_acquired())
     print("held", held.is_acquired())
 
 
-def main(port):
+def main(port: int) -> None:
     client = etcd3.client(host="127.0.0.1", port=port, timeout=60)
     for part in (keys, transaction, watch, lease, lock):
         part(client)
@@ -59,7 +60,7 @@ def main(port):
     client.compact(client.get("python3/t")[1].mod_revision)
     try:
         client.compact(1)
-    except Exception as error:  # The library has no class of its own for this answer.
+    except grpc.RpcError as error:  # The library has no class of its own for this answer.
         print(error.code().name, error.details())
 
 

@@ -1,0 +1,49 @@
+//! `cargo xtask lint`: checks the Python and Go code. The settings are in `ruff.toml` and `mypy.ini`.
+
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::{peers, root, source};
+
+/// Runs ruff, mypy, gofmt and go vet. Installs them if they are missing.
+pub(crate) fn run() -> Result<()> {
+    let tools = root().join("target/linters");
+    peers::python_packages(&tools, "linters.txt")?;
+    let tool = |name: &str| {
+        let mut command = Command::new(tools.join("bin").join(name));
+        command.current_dir(root());
+        command
+    };
+    let python = paths(".py")?;
+    check(tool("ruff").arg("check").args(&python))?;
+    check(tool("ruff").args(["format", "--diff"]).args(&python))?;
+    check(tool("mypy").args(&python))?;
+
+    let go = peers::go()?;
+    let go_root = peers::output(Command::new(&go).args(["env", "GOROOT"]))?;
+    let mut gofmt = Command::new(format!("{}/bin/gofmt", go_root.trim()));
+    let unformatted = peers::output(gofmt.current_dir(root()).arg("-l").args(paths(".go")?))?;
+    ensure!(unformatted.is_empty(), "run gofmt -w on:\n{unformatted}");
+    // The options of the build, so that its compiled packages are reused.
+    check(
+        Command::new(go)
+            .current_dir(root().join("crates/e2e/clients/go"))
+            .envs([("GOTOOLCHAIN", "local"), ("CGO_ENABLED", "0")])
+            .args(["vet", "-trimpath", "./..."]),
+    )
+}
+
+fn paths(suffix: &str) -> Result<Vec<String>> {
+    Ok(source::files(suffix)?
+        .into_iter()
+        .map(|file| file.path)
+        .collect())
+}
+
+fn check(command: &mut Command) -> Result<()> {
+    let name = command.get_program().display().to_string();
+    let status = command.status().with_context(|| format!("start {name}"))?;
+    ensure!(status.success(), "{name}: {status}");
+    Ok(())
+}
