@@ -5,9 +5,11 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use kvorum_proto::authpb::{Permission, permission};
 use kvorum_proto::etcdserverpb::{
-    AuthenticateRequest, AuthenticateResponse, CompactionRequest, DefragmentRequest,
-    LeaseGrantRequest, LeaseGrantResponse, MemberAddRequest, MemberAddResponse,
+    AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
+    AuthUserGrantRoleRequest, AuthenticateRequest, AuthenticateResponse, CompactionRequest,
+    DefragmentRequest, LeaseGrantRequest, LeaseGrantResponse, MemberAddRequest, MemberAddResponse,
     MemberRemoveRequest, RangeRequest, RangeResponse, SnapshotRequest, StatusRequest,
     StatusResponse,
 };
@@ -79,6 +81,44 @@ pub(crate) fn log_in(endpoint: &Endpoint, name: &str, password: &str) -> Result<
     let path = "/etcdserverpb.Auth/Authenticate";
     let answer: AuthenticateResponse = call(endpoint, path, &request, CALL_TIMEOUT)?;
     Ok(answer.token)
+}
+
+/// Enables authentication on a throwaway server. Returns the token of a user who may use only the keys of the loads.
+pub(crate) fn enable_auth(endpoint: &Endpoint) -> Result<String> {
+    const USER: &str = "bench";
+    const PASSWORD: &str = "bench";
+    let auth = |method: &str, request: Vec<u8>| {
+        let path = format!("/etcdserverpb.Auth/{method}");
+        Connection::ask(endpoint, &path, &request, CALL_TIMEOUT)
+    };
+    for name in ["root", USER] {
+        let user = AuthUserAddRequest {
+            name: name.into(),
+            password: PASSWORD.into(),
+            ..AuthUserAddRequest::default()
+        };
+        auth("UserAdd", user.encode_to_vec())?;
+        auth(
+            "RoleAdd",
+            AuthRoleAddRequest { name: name.into() }.encode_to_vec(),
+        )?;
+        let grant = AuthUserGrantRoleRequest {
+            user: name.into(),
+            role: name.into(),
+        };
+        auth("UserGrantRole", grant.encode_to_vec())?;
+    }
+    let grant = AuthRoleGrantPermissionRequest {
+        name: USER.into(),
+        perm: Some(Permission {
+            perm_type: permission::Type::Readwrite.into(),
+            key: keys::PREFIX.into(),
+            range_end: keys::range_end().into(),
+        }),
+    };
+    auth("RoleGrantPermission", grant.encode_to_vec())?;
+    auth("AuthEnable", Vec::new())?;
+    log_in(endpoint, USER, PASSWORD)
 }
 
 /// Grants a lease and returns its id.

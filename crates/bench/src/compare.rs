@@ -162,6 +162,7 @@ impl<'a> Stages<'a> {
             members: self.fixture.members,
             flags,
             memory_bytes: self.fixture.memory_bytes,
+            has_tls: self.fixture.has_tls,
         })?;
         if let Some(keys) = self.fixture.keys {
             load::fill(keys, keys.count, &servers.target())?;

@@ -5,7 +5,8 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use anyhow::{Context, Result, anyhow, bail};
 use kvorum_client::{Tls, TlsOptions};
 use kvorum_proto::address::Authority;
-use rustls::ClientConnection;
+use rustls::client::Resumption;
+use rustls::{ClientConfig, ClientConnection};
 
 /// One server that is asked.
 #[derive(Clone, Debug)]
@@ -74,7 +75,10 @@ impl Endpoint {
         let host = self.authority.rsplit_once(':');
         let host = host.map_or(self.authority.as_str(), |(host, _)| host);
         let name = tls.server_name(host).map_err(anyhow::Error::msg)?;
-        Ok(Some(ClientConnection::new(tls.config(), name)?))
+        // Like etcd's client, it never resumes a session, so every server does a full handshake.
+        let mut config = ClientConfig::clone(&tls.config());
+        config.resumption = Resumption::disabled();
+        Ok(Some(ClientConnection::new(config.into(), name)?))
     }
 }
 

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
+use crate::connect;
 use crate::drive::{Driver, Extent, Pace};
 use crate::endpoint::Endpoint;
 use crate::fan_out::{Audience, FanOut};
@@ -52,6 +53,8 @@ pub(crate) enum Kind {
     KeepAlive,
     /// Read a key, and write it unless somebody else did in between; again if so
     Stm,
+    /// New connections, each closed as soon as the server has accepted it
+    Connect,
 }
 
 /// A load with all its numbers.
@@ -94,6 +97,7 @@ impl Load {
         let (connections, in_flight) = match kind {
             Kind::List | Kind::Page | Kind::Watch => (1, 1),
             Kind::PutWatched => (1, 10),
+            Kind::Connect => (8, 1),
             _ => (100, 10),
         };
         Self {
@@ -145,6 +149,15 @@ impl Load {
             self.keys.count > 0 && self.in_flight > 0,
             "keys and requests in flight: at least one"
         );
+        if self.kind == Kind::Connect {
+            let job = |connection| -> Result<Job> {
+                let endpoint = target.of(connection)?.clone();
+                Ok(Box::new(move |window, progress| {
+                    connect::repeat(&endpoint, window, progress)
+                }))
+            };
+            return (0..self.connections).map(job).collect();
+        }
         let put = |seed| Put::random(self.keys, seed);
         if self.kind == Kind::Watch {
             let fan_out = FanOut::open(target, self.connections, self.watchers, put(1))?;
@@ -209,6 +222,7 @@ impl Load {
             Kind::LeaseGrant => Box::new(Grant::new()),
             Kind::KeepAlive => Box::new(KeepAlive::grant(endpoint, self.leases)?),
             Kind::Stm => Box::new(Stm::new(keys, seed)),
+            Kind::Connect => bail!("this load sends no requests"),
         })
     }
 }

@@ -20,6 +20,7 @@
 mod api;
 mod arguments;
 mod compare;
+mod connect;
 mod drive;
 mod endpoint;
 mod fan_out;

@@ -241,7 +241,8 @@ pub(crate) fn command() -> String {
             word
         }
     };
-    std::env::args().map(plain).collect::<Vec<_>>().join(" ")
+    let words = std::env::args_os().map(|word| word.display().to_string());
+    words.map(plain).collect::<Vec<_>>().join(" ")
 }
 
 /// The commit of the working copy here, marked if it was changed since; empty if there is none.

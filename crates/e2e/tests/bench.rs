@@ -7,10 +7,13 @@ use std::time::Duration;
 
 use kvorum_client::{Client, Config, Tls, TlsOptions};
 use kvorum_e2e::certificates::Certificates;
+use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::{self, Subject};
 use kvorum_e2e::process::{Outcome, run};
 use kvorum_e2e::server::{Server, new_folder};
 use serde_json::Value;
+
+on_each_server!(every_load_through_closed_doors);
 
 /// Every load, and what makes it small.
 const LOADS: [(&str, &[&str]); 13] = [
@@ -102,8 +105,7 @@ fn every_load_on_kvorum() {
 }
 
 /// A server with TLS that asks for certificates and for the password of the one user whom it serves.
-#[test]
-fn every_load_through_closed_doors() {
+fn every_load_through_closed_doors(subject: Subject) {
     let folder = new_folder();
     let certificates = Certificates::new(&folder);
     let [ca, cert, key] =
@@ -118,7 +120,7 @@ fn every_load_through_closed_doors() {
         ["--trusted-ca-file", &ca],
     ];
     let flags = [&flags.concat()[..], &["--client-cert-auth"]].concat();
-    let Some(server) = Server::start_secure(Subject::Official371, &flags) else {
+    let Some(server) = Server::start_secure(subject, &flags) else {
         return;
     };
     let options = TlsOptions {
@@ -268,6 +270,12 @@ fn two_servers_side_by_side() {
     let scenarios =
         "put,put-steady,page,watch-streams,put-watched,watchers-memory,mass-expiry,idle";
     play(Subject::Kvorum, Some(Subject::Official351), scenarios);
+}
+
+#[test]
+fn tls_and_users_side_by_side() {
+    let scenarios = "tls-put,tls-range,tls-handshake,put-user";
+    play(Subject::Kvorum, Some(Subject::Official371), scenarios);
 }
 
 #[test]

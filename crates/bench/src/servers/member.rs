@@ -7,6 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use kvorum_client::Tls;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::Setup;
@@ -31,13 +32,13 @@ pub(super) struct Member {
 }
 
 impl Member {
-    pub(super) fn new(parent: &Path, name: &str) -> Result<Self> {
+    pub(super) fn new(parent: &Path, name: &str, tls: Option<&Tls>) -> Result<Self> {
         let folder = parent.join(name);
         fs::create_dir(&folder).with_context(|| format!("make {}", folder.display()))?;
         Ok(Self {
             name: name.to_owned(),
             folder,
-            client: free_address()?.into(),
+            client: Endpoint::parse(&free_address()?.to_string(), tls)?,
             peer: free_address()?,
             process: None,
         })
@@ -71,7 +72,12 @@ impl Member {
             .create(true)
             .append(true)
             .open(self.log())?;
-        let client_url = format!("http://{}", self.client.address);
+        let scheme = if self.client.is_secure() {
+            "https"
+        } else {
+            "http"
+        };
+        let client_url = format!("{scheme}://{}", self.client.address);
         let mut command = match group {
             Some(group) => group.command(&setup.binary),
             None => Command::new(&setup.binary),

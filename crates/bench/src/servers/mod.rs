@@ -1,5 +1,6 @@
 //! Servers of this tool: a lone member or a cluster on one machine, on free ports and in folders of their own.
 
+mod certificates;
 mod limit;
 mod member;
 
@@ -10,6 +11,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use kvorum_client::Tls;
 
 use crate::api;
 use crate::target::Target;
@@ -39,6 +41,8 @@ pub(crate) struct Setup {
     pub(crate) flags: Vec<String>,
     /// Memory that all members have together, page cache included; none: as much as there is.
     pub(crate) memory_bytes: Option<u64>,
+    /// Whether clients need TLS and a certificate.
+    pub(crate) has_tls: bool,
 }
 
 /// Members of one cluster. Dropped: they are killed and their folders removed.
@@ -47,6 +51,7 @@ pub(crate) struct Servers {
     folder: PathBuf,
     members: Vec<Member>,
     group: Option<MemoryGroup>,
+    tls: Option<Tls>,
     /// Members there ever were, for their names.
     named: usize,
 }
@@ -65,10 +70,16 @@ impl Servers {
         let mut servers = Self {
             members: Vec::new(),
             group: group.transpose()?,
+            tls: None,
             named: 0,
             folder,
             setup,
         };
+        if servers.setup.has_tls {
+            let (flags, tls) = certificates::create(&servers.folder)?;
+            servers.setup.flags.extend(flags);
+            servers.tls = Some(tls);
+        }
         for _ in 0..servers.setup.members {
             let member = servers.new_member()?;
             servers.members.push(member);
@@ -85,7 +96,7 @@ impl Servers {
 
     fn new_member(&mut self) -> Result<Member> {
         self.named += 1;
-        Member::new(&self.folder, &format!("m{}", self.named))
+        Member::new(&self.folder, &format!("m{}", self.named), self.tls.as_ref())
     }
 
     fn initial_cluster(&self) -> String {

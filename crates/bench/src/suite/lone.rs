@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use super::{Fixture, Group, Size, Spec, Stage, lease};
+use crate::api;
 use crate::fan_out::Audience;
 use crate::keys::KeySpace;
 use crate::load::{Kind, Load};
@@ -17,11 +18,54 @@ pub(super) fn groups(size: Size) -> Vec<Group> {
     let mut scenarios = requests(size);
     scenarios.extend(watches(size));
     scenarios.extend(leases(size));
+    scenarios.push(put_as_user(size));
     scenarios.push(idle());
-    vec![Group {
-        fixture: Fixture::fresh(1),
-        scenarios,
-    }]
+    vec![
+        Group {
+            fixture: Fixture::fresh(1),
+            scenarios,
+        },
+        Group {
+            fixture: Fixture {
+                has_tls: true,
+                ..Fixture::fresh(1)
+            },
+            scenarios: over_tls(size),
+        },
+    ]
+}
+
+fn over_tls(size: Size) -> Vec<Spec> {
+    let spec = |name, what, kind| Spec::load(name, what, small(Load::new(kind), size));
+    vec![
+        spec("tls-put", "put over TLS, 100 × 10", Kind::Put),
+        spec(
+            "tls-range",
+            "linearizable range of one key over TLS, 100 × 10",
+            Kind::Range,
+        ),
+        spec(
+            "tls-handshake",
+            "new TLS connection with a client certificate (ECDSA P-256), 8 at a time",
+            Kind::Connect,
+        ),
+    ]
+}
+
+/// The load of `put`, so the two differ by the cost of authentication.
+fn put_as_user(size: Size) -> Spec {
+    let what = "put by a user with a prefix permission, 100 × 10";
+    Spec::load_on(
+        "put-user",
+        what,
+        small(Load::new(Kind::Put), size),
+        |stage| {
+            let mut target = stage.servers.target();
+            let token = api::enable_auth(target.first()?)?;
+            target.endpoints[0].token = Some(token);
+            Ok(target)
+        },
+    )
 }
 
 fn requests(size: Size) -> Vec<Spec> {

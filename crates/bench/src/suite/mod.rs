@@ -91,6 +91,8 @@ pub(crate) struct Fixture {
     pub(crate) flags: Vec<String>,
     /// Memory that a side's servers have; none: all there is.
     pub(crate) memory_bytes: Option<u64>,
+    /// Whether clients need TLS and a certificate.
+    pub(crate) has_tls: bool,
 }
 
 /// A scenario that can be played.
