@@ -1,17 +1,25 @@
-//! Verifies leaf certificates that are marked `CA:TRUE`.
+//! Verifies the certificate chains on which Go and `webpki` disagree.
 //!
-//! `openssl req -x509 -CA` creates such certificates by default, and Go accepts them. `webpki` rejects them regardless of
-//! everything else, so their chains are verified here by the same rules: names, validity, key usage and signatures.
+//! | chain | Go | `webpki` |
+//! |---|---|---|
+//! | leaf with `CA:TRUE`, the default of `openssl req -x509 -CA` | accepts | rejects |
+//! | X.509 version 1 leaf, the default of `openssl x509 -req` before 3.2 | accepts | rejects |
+//! | `anyExtendedKeyUsage` | accepts | rejects |
+//! | leaf that is itself in the CA file | accepts | rejects, unless self-signed |
+//! | signed by a certificate in the CA file that is not a CA | rejects | accepts |
+//!
+//! These are verified here by Go's rules: issuer names, validity, key usage and signatures. `webpki` decides all others.
 
 use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::{CertificateError, Error};
-use webpki::EndEntityCert;
+use webpki::{EndEntityCert, RawPublicKeyEntity};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer as _;
 use x509_parser::time::ASN1Time;
 
 use crate::judged::{Finding, PresentedChain};
+use crate::x509_v1::{is_v1, is_version_error};
 
 /// Maximum number of intermediate certificates in a chain.
 const INTERMEDIATES_MAX: usize = 8;
@@ -32,6 +40,8 @@ pub enum Purpose {
 #[derive(Clone, Debug)]
 pub struct Authorities {
     roots: Vec<CertificateDer<'static>>,
+    /// Subjects of the roots that are not CAs. They are trusted as leaves only.
+    pinned_subjects: Vec<Vec<u8>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -39,7 +49,41 @@ impl Authorities {
     /// Trusts `roots`. Signatures are checked with `algorithms`.
     #[must_use]
     pub fn new(roots: Vec<CertificateDer<'static>>, algorithms: WebPkiSupportedAlgorithms) -> Self {
-        Self { roots, algorithms }
+        let pinned_subjects = roots
+            .iter()
+            .filter_map(|root| parse(root).ok())
+            .filter(|root| !root.is_ca() && !is_v1(root))
+            .map(|root| root.subject().as_raw().to_vec())
+            .collect();
+        Self {
+            roots,
+            pinned_subjects,
+            algorithms,
+        }
+    }
+
+    /// Returns the `result` of `webpki`, unless the chain is one that Go judges differently. Host names are not checked.
+    ///
+    /// # Errors
+    /// The reason why the chain is invalid.
+    pub fn verify_like_go(
+        &self,
+        chain: &PresentedChain<'_>,
+        purpose: Purpose,
+        result: Finding,
+    ) -> Finding {
+        use CertificateError::{InvalidPurposeContext, UnknownIssuer};
+        let may_differ = match &result {
+            Ok(()) => self.has_pinned_issuer(chain),
+            Err(Error::InvalidCertificate(InvalidPurposeContext { .. })) => true,
+            Err(Error::InvalidCertificate(UnknownIssuer)) => self.is_root(chain.leaf),
+            Err(error) => is_version_error(error),
+        };
+        if may_differ {
+            self.verify(chain, purpose)
+        } else {
+            self.verify_ca_leaf(chain, purpose, result)
+        }
     }
 
     /// Verifies a chain whose leaf `webpki` rejected because it is a CA certificate. Returns all other results unchanged.
@@ -55,6 +99,25 @@ impl Authorities {
         if !is_ca_leaf_error(&result) {
             return result;
         }
+        self.verify(chain, purpose)
+    }
+
+    fn is_root(&self, certificate: &CertificateDer<'_>) -> bool {
+        self.roots.iter().any(|root| root == certificate)
+    }
+
+    fn has_pinned_issuer(&self, chain: &PresentedChain<'_>) -> bool {
+        self.pinned_subjects.iter().any(|subject| {
+            let mut presented = chain.intermediates.iter().chain([chain.leaf]);
+            presented.any(|der| {
+                parse(der)
+                    .ok()
+                    .is_none_or(|it| it.issuer().as_raw() == subject)
+            })
+        })
+    }
+
+    fn verify(&self, chain: &PresentedChain<'_>, purpose: Purpose) -> Finding {
         let mut search = Search {
             authorities: self,
             purpose,
@@ -63,6 +126,9 @@ impl Authorities {
             signatures: 0,
         };
         let leaf = parse(chain.leaf)?;
+        if !is_understood(&leaf, chain.leaf) {
+            return Err(CertificateError::BadEncoding.into());
+        }
         if !leaf.validity().is_valid_at(search.now) {
             return Err(if search.now < leaf.validity().not_before {
                 CertificateError::NotValidYet.into()
@@ -73,7 +139,7 @@ impl Authorities {
         if !allows(&leaf, purpose) {
             return Err(CertificateError::InvalidPurpose.into());
         }
-        if !search.leads_to_root(&leaf, 0) {
+        if !self.is_root(chain.leaf) && !search.leads_to_root(&leaf, 0) {
             return Err(CertificateError::UnknownIssuer.into());
         }
         Ok(())
@@ -96,6 +162,11 @@ fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>,
         Ok((_, parsed)) => Ok(parsed),
         Err(_) => Err(CertificateError::BadEncoding.into()),
     }
+}
+
+/// Whether a certificate is well-formed and has no unknown critical extension.
+fn is_understood(parsed: &X509Certificate<'_>, der: &CertificateDer<'_>) -> bool {
+    is_v1(parsed) || EndEntityCert::try_from(der).is_ok()
 }
 
 fn at(now: UnixTime) -> Result<ASN1Time, Error> {
@@ -157,13 +228,15 @@ impl Search<'_> {
             && parsed.validity().is_valid_at(self.now)
             // A CA that is restricted to servers must not sign client certificates.
             && allows(&parsed, self.purpose)
-            && may_sign(&parsed, below);
+            && is_understood(&parsed, issuer)
+            // Version 1 cannot say whether it is a CA, so it signs only if it is trusted directly.
+            && (may_sign(&parsed, below) || is_v1(&parsed) && self.authorities.is_root(issuer));
         if !is_issuer || self.signatures == SIGNATURES_MAX {
             return None;
         }
         self.signatures += 1;
-        // This also rejects unknown critical extensions.
-        let key = EndEntityCert::try_from(issuer).ok()?;
+        let key = SubjectPublicKeyInfoDer::from(parsed.public_key().raw);
+        let key = RawPublicKeyEntity::try_from(&key).ok()?;
         let (message, signature) = (
             certificate.tbs_certificate.as_ref(),
             &certificate.signature_value.data,

@@ -9,6 +9,8 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
+use crate::x509_v1;
+
 /// What was found out about a certificate: that it is good, or why it is not.
 pub type Finding = Result<(), Error>;
 
@@ -153,7 +155,9 @@ where
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.verifier.verify_tls12_signature(message, cert, dss)
+        self.verifier
+            .verify_tls12_signature(message, cert, dss)
+            .or_else(|error| x509_v1::retry_tls12(error, message, cert, dss))
     }
 
     fn verify_tls13_signature(
@@ -162,7 +166,9 @@ where
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.verifier.verify_tls13_signature(message, cert, dss)
+        self.verifier
+            .verify_tls13_signature(message, cert, dss)
+            .or_else(|error| x509_v1::retry_tls13(error, message, cert, dss))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

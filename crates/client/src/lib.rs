@@ -49,6 +49,7 @@ mod tls;
 pub mod trust;
 mod txn;
 mod watch;
+mod x509_v1;
 
 pub use client::{Client, Config};
 pub use discovery::{discover, look_up_address, look_up_service};

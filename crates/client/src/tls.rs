@@ -13,12 +13,13 @@ use rustls::ClientConfig;
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{PrivateKeyDer, ServerName};
+use rustls::sign::SingleCertAndKey;
 
 use crate::error::Error;
 use crate::trust::{self, bad_file, certificates};
 
 /// What a TLS connection is made of. All that is empty: trust what the system trusts.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsOptions {
     /// File of the certificates to trust, in PEM.
     pub ca_file: Option<PathBuf>,
@@ -67,8 +68,9 @@ impl Tls {
                 let chain = certificates(cert)?;
                 let bad = |error: &dyn std::fmt::Display| bad_file(key, error);
                 let key_bytes = PrivateKeyDer::from_pem_file(key).map_err(|error| bad(&error))?;
-                let paired = builder.with_client_auth_cert(chain, key_bytes);
-                paired.map_err(|error| bad(&error))?
+                let pair = trust::certified_key(chain, key_bytes, builder.crypto_provider());
+                let pair = SingleCertAndKey::from(pair.map_err(|error| bad(&error))?);
+                builder.with_client_cert_resolver(Arc::new(pair))
             }
             (cert, key) => {
                 let shown = |file: &Option<PathBuf>| file.clone().unwrap_or_default();

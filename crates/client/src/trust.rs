@@ -9,13 +9,17 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::sign::CertifiedKey;
+use rustls::{
+    CertificateError, DigitallySignedStruct, InconsistentKeys, RootCertStore, SignatureScheme,
+};
 
 use crate::chain::{Authorities, Purpose, is_ca_leaf_error};
 use crate::error::Error;
 use crate::judged::{self, Finding, PresentedChain};
+use crate::x509_v1;
 
 /// Where systems keep the certificates that they trust, in the order in which Go looks.
 ///
@@ -49,6 +53,24 @@ pub fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> 
         return Err(bad(&"no certificate in it"));
     }
     Ok(certificates)
+}
+
+/// Pairs a chain with its private key. Unlike [`CertifiedKey::from_der`], it accepts X.509 version 1.
+///
+/// # Errors
+/// The key cannot be used, or belongs to another certificate.
+pub fn certified_key(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+    provider: &CryptoProvider,
+) -> Result<CertifiedKey, rustls::Error> {
+    let pair = CertifiedKey::new(chain, provider.key_provider.load_private_key(key)?);
+    if let Err(error) = pair.keys_match()
+        && pair.key.public_key() != Some(x509_v1::public_key(error, pair.end_entity_cert()?)?)
+    {
+        return Err(InconsistentKeys::KeyMismatch.into());
+    }
+    Ok(pair)
 }
 
 /// The certificates of this file, or those of the system, which may be none.
@@ -98,11 +120,8 @@ pub fn server_verifier(
     let named = ca_file.map(|_| trusted.clone()).unwrap_or_default();
     let authorities = Authorities::new(trusted, algorithms);
     let judge = move |chain: &PresentedChain<'_>, name: &ServerName<'_>, found: Finding| {
-        if !is_ca_leaf_error(&found) {
-            return found;
-        }
         if !is_named(&named, chain.leaf, &found) {
-            authorities.verify_ca_leaf(chain, Purpose::Server, found)?;
+            authorities.verify_like_go(chain, Purpose::Server, found)?;
         }
         verify_server_name(&ParsedCertificate::try_from(chain.leaf)?, name)
     };
@@ -151,6 +170,7 @@ impl ServerCertVerifier for TrustAll {
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         let algorithms = &self.0.signature_verification_algorithms;
         verify_tls12_signature(message, cert, dss, algorithms)
+            .or_else(|error| x509_v1::retry_tls12(error, message, cert, dss))
     }
 
     fn verify_tls13_signature(
@@ -161,6 +181,7 @@ impl ServerCertVerifier for TrustAll {
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         let algorithms = &self.0.signature_verification_algorithms;
         verify_tls13_signature(message, cert, dss, algorithms)
+            .or_else(|error| x509_v1::retry_tls13(error, message, cert, dss))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

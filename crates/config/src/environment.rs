@@ -7,6 +7,10 @@
 //! evidently meant for a flag that is not set otherwise, such as `ETCD_data_dir`: without it the
 //! member could start with an empty data directory.
 //!
+//! Widely copied systemd units from the time of etcd 3.2 load an environment file and pass its
+//! variables again as flags. They are recognized by `--initial-cluster=${ETCD_INITIAL_CLUSTER}`;
+//! their flags win with a warning, as they did then.
+//!
 //! Source: v3.7.1 `pkg/flags/flag.go` (`SetFlagsFromEnv`, `verifyEnv`),
 //! `server/etcdmain/config.go` (`configFromCmdLine`).
 
@@ -16,7 +20,7 @@ use std::ffi::{OsStr, OsString};
 use super::flags::{self, Flag};
 use super::settings::Config;
 use super::value::Kind;
-use super::{retired, spelling};
+use super::{retired, secrets, spelling};
 use kvorum_logging::Line;
 
 /// The beginning of all variables that may be meant for the server.
@@ -76,15 +80,24 @@ pub(super) fn read(
                 let line = Line::info("recognized and used environment variable");
                 let line = line
                     .field("variable-name", variable)
-                    .text("variable-value", value.display());
+                    .text("variable-value", secrets::redact(flag.name, value));
                 out.lines.push(line);
             }
             Err(error) => {
+                let redacted = secrets::redact(flag.name, value);
+                let is_secret = redacted != value.to_string_lossy();
+                let value = if is_secret {
+                    OsStr::new(&redacted)
+                } else {
+                    value
+                };
                 out.fault = Some(format!("invalid value {value:?} for {variable}: {error}"));
             }
         }
     }
-    find_strays(variables, already_set, &mut out);
+    let flags_win = already_set.contains("initial-cluster")
+        && lookup(variables, "ETCD_INITIAL_CLUSTER") == Some(config.initial_cluster.as_ref());
+    find_strays(variables, already_set, flags_win, &mut out);
     out
 }
 
@@ -92,6 +105,7 @@ pub(super) fn read(
 fn find_strays(
     variables: &[(OsString, OsString)],
     already_set: &BTreeSet<&'static str>,
+    flags_win: bool,
     out: &mut Environment,
 ) {
     let names = |set: &BTreeSet<&'static str>| -> BTreeSet<String> {
@@ -108,6 +122,12 @@ fn find_strays(
             continue;
         }
         if shadowed.contains(&*variable) {
+            if flags_win {
+                let line =
+                    Line::warn("environment variable is overridden by its command-line flag");
+                out.lines.push(line.text("environment-variable", variable));
+                continue;
+            }
             // The odd second bracket is etcd's, and tests look for the whole text.
             let line = Line::fatal(
                 "conflicting environment variable is shadowed by corresponding command-line flag \
@@ -125,7 +145,7 @@ fn find_strays(
             ));
         } else if variable.starts_with(PREFIX) && !READ_ELSEWHERE.contains(&&*variable) {
             let line = Line::warn("unrecognized environment variable");
-            let setting = format!("{variable}={}", value.display());
+            let setting = format!("{variable}={}", secrets::redact(&variable, value));
             out.lines.push(line.field("environment-variable", setting));
         }
     }

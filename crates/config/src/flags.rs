@@ -117,7 +117,6 @@ const NO_SNAPSHOTS: &str = "this server keeps one checkpoint instead of snapshot
 const NO_BACKEND: &str =
     "it tunes the backend of the official server, which this one does not have";
 const NO_GATEWAY: &str = "the JSON gateway is not there yet and stays off";
-const DISCOVERY: &str = "the discovery service is called without TLS";
 const OLD: &str = "it belongs to older releases";
 
 /// The flags by section: name, kind and field, default, class; then the help.
@@ -248,20 +247,20 @@ pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
             .file_key("discovery-config.client.keepalive-timeout"),
         flag("discovery-insecure-transport",
             Bool(|c| &mut c.discovery.insecure_transport),
-            "true", NoEffect(DISCOVERY),
-            "Call the discovery service without TLS.")
+            "true", Works,
+            "Use plaintext for discovery endpoints without a scheme, unless a TLS flag is set.")
             .file_key("discovery-config.client.secure.insecure-transport"),
         flag("discovery-insecure-skip-tls-verify",
             Bool(|c| &mut c.discovery.insecure_skip_tls_verify),
-            "false", NoEffect(DISCOVERY),
+            "false", Works,
             "Do not verify the certificate of the discovery service. For tests only.")
             .file_key("discovery-config.client.secure.insecure-skip-tls-verify"),
-        flag("discovery-cert", Path(|c| &mut c.discovery.cert), "", NoEffect(DISCOVERY),
+        flag("discovery-cert", Path(|c| &mut c.discovery.cert), "", Works,
             "Client certificate for the discovery service.")
             .file_key("discovery-config.client.secure.cert"),
-        flag("discovery-key", Path(|c| &mut c.discovery.key), "", NoEffect(DISCOVERY),
+        flag("discovery-key", Path(|c| &mut c.discovery.key), "", Works,
             "Key of that certificate.").file_key("discovery-config.client.secure.key"),
-        flag("discovery-cacert", Path(|c| &mut c.discovery.cacert), "", NoEffect(DISCOVERY),
+        flag("discovery-cacert", Path(|c| &mut c.discovery.cacert), "", Works,
             "Authorities that may sign the discovery service's certificate.")
             .file_key("discovery-config.client.secure.cacert"),
         flag("discovery-user", Text(|c| &mut c.discovery.user), "", Works,

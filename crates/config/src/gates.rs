@@ -181,7 +181,7 @@ impl FeatureGates {
     /// The text is malformed or names an unknown gate.
     pub fn set(&mut self, text: &str) -> Result<(), GateError> {
         let mut asked: BTreeMap<&'static str, bool> = BTreeMap::new();
-        for part in text.split(',').filter(|part| !part.is_empty()) {
+        for part in kvorum_proto::list::items(text) {
             let Some((name, value)) = part.split_once('=') else {
                 return Err(GateError::NoValue(part.trim().to_owned()));
             };
@@ -290,6 +290,17 @@ mod tests {
             .set(text)
             .unwrap_or_else(|error| panic!("{text:?}: {error}"));
         gates
+    }
+
+    #[test]
+    fn lists_may_have_quotes_and_extra_commas() {
+        let list = |text| {
+            gates(text)
+                .all()
+                .map(|(name, _, is_on)| (name, is_on))
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(list("\"AllAlpha=true, \"\r"), list("AllAlpha=true"));
     }
 
     #[test]

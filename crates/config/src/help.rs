@@ -25,7 +25,8 @@ Environment:
   Each flag can be set by a variable instead: ETCD_ and the flag's name in capitals, with '_' for '-'.
   --data-dir is ETCD_DATA_DIR, --listen-client-urls is ETCD_LISTEN_CLIENT_URLS.
   Order of precedence: configuration file, then flags, then variables, then defaults.
-  A flag and its variable must not both be set. Empty variables count as not set.
+  A flag and its variable must not both be set, unless --initial-cluster repeats ETCD_INITIAL_CLUSTER,
+  as in old systemd units. Empty variables count as not set.
 ";
 
 /// The help: every flag with its default, by section.

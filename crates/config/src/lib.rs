@@ -31,6 +31,7 @@ mod gates;
 mod help;
 mod literal;
 mod retired;
+mod secrets;
 mod settings;
 mod spelling;
 mod startup;
@@ -55,7 +56,7 @@ pub use exit::{Exit, STATUS_FAILED, STATUS_OK, STATUS_USAGE};
 pub use gates::{FeatureGates, Gate, GateError, Stage};
 pub use help::text as help_text;
 pub use settings::{Config, Discovery, QUOTA_BYTES_DEFAULT, Tls, Tracing};
-pub use suites::cipher_suites;
+pub use suites::{cipher_suites, weak_cipher_suites};
 pub use url::{Scheme, Url, UrlError};
 pub use validate::{Invalid, auto_compaction_retention};
 
@@ -258,7 +259,7 @@ fn finish(
 
 fn running_line(arguments: &[&OsStr]) -> Line {
     let words = std::iter::once(OsStr::new("etcd")).chain(arguments.iter().copied());
-    Line::info("Running: ").texts("args", words.map(OsStr::display))
+    Line::info("Running: ").texts("args", secrets::redact_arguments(words))
 }
 
 /// The lines of a start that ends because of its configuration.

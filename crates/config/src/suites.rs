@@ -39,23 +39,36 @@ const SUITES: [(&str, u16, bool); 27] = [
     ("TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256", 0xc027, false),
 ];
 
-/// The numbers of cipher suites.
+/// Returns the numbers of the supported suites among `names`. Hardening guides list weak suites next to good ones.
 ///
 /// # Errors
-/// The first name that nobody knows, with etcd's text, or that this release does not speak.
+/// A name is unknown, or all suites are weak.
 pub fn cipher_suites(names: &[String]) -> Result<Vec<u16>, String> {
-    let number = |name: &String| {
-        let known = SUITES.iter().find(|(known, ..)| known == name);
-        match known {
-            Some((_, number, true)) => Ok(*number),
-            Some((.., false)) => Err(format!(
-                "TLS cipher suite {name:?} is not supported by this release: it has no forward \
-                 secrecy or its cipher has been broken"
-            )),
-            None => Err(format!("unexpected TLS cipher suite {name:?}")),
+    let mut numbers = Vec::new();
+    for name in names {
+        match SUITES.iter().find(|(known, ..)| known == name) {
+            Some((_, number, true)) => numbers.push(*number),
+            Some((.., false)) => {}
+            None => return Err(format!("unexpected TLS cipher suite {name:?}")),
         }
-    };
-    names.iter().map(number).collect()
+    }
+    match names.first() {
+        Some(name) if numbers.is_empty() => Err(format!(
+            "TLS cipher suite {name:?} is not supported by this release: it has no forward \
+             secrecy or its cipher has been broken"
+        )),
+        _ => Ok(numbers),
+    }
+}
+
+/// Returns the names that [`cipher_suites`] leaves out.
+#[must_use]
+pub fn weak_cipher_suites(names: &[String]) -> Vec<&'static str> {
+    SUITES
+        .iter()
+        .filter(|(suite, _, supported)| !supported && names.iter().any(|name| name == suite))
+        .map(|(suite, ..)| *suite)
+        .collect()
 }
 
 #[cfg(test)]

@@ -54,6 +54,8 @@ pub struct Cluster {
     /// Members that there ever were: each has a name of its own.
     named: usize,
     flags: Vec<String>,
+    /// The TLS flags of etcdctl; empty if clients use plaintext.
+    client_tls: Vec<String>,
     residents: Residents,
 }
 
@@ -75,6 +77,7 @@ impl Cluster {
             nodes: Vec::new(),
             named: 0,
             flags: flags.iter().map(|&flag| flag.to_owned()).collect(),
+            client_tls: Vec::new(),
             residents: Residents::default(),
         };
         for &subject in subjects {
@@ -119,7 +122,7 @@ impl Cluster {
             client_port: free_port(),
             peer_port,
             advertised_peer_port: peer_port,
-            peer_scheme: "http",
+            peer_scheme: self.nodes.first().map_or("http", |node| node.peer_scheme),
             flags: Vec::new(),
             wrapper: Vec::new(),
             process: None,
@@ -213,6 +216,11 @@ impl Cluster {
         self.list_all();
     }
 
+    /// Gives members https client URLs, and etcdctl these flags. Call it before the first start.
+    pub fn secure_clients(&mut self, etcdctl_flags: Vec<String>) {
+        self.client_tls = etcdctl_flags;
+    }
+
     /// Has each member run on a host of its own. Before the first start.
     pub fn settle(&mut self, hosts: &Hosts) {
         for (place, node) in self.nodes.iter_mut().enumerate() {
@@ -256,7 +264,12 @@ impl Cluster {
 
     /// URL of a member's client port.
     pub fn endpoint(&self, place: usize) -> String {
-        format!("http://{}", self.client_address(place))
+        let scheme = if self.client_tls.is_empty() {
+            "http"
+        } else {
+            "https"
+        };
+        format!("{scheme}://{}", self.client_address(place))
     }
 
     /// Where a member serves clients.

@@ -46,7 +46,7 @@ fn own_etcdctl_in_all_forms_beside_official(subject: Subject) {
 }
 
 fn own_etcdctl_authentication_beside_official(subject: Subject) {
-    compare_tools(subject, "authentication", AUTHENTICATION);
+    compare(subject, "authentication", AUTHENTICATION);
 }
 
 /// Older servers know less; our tool hears and says of it what the official one does.
@@ -492,7 +492,9 @@ fn a_bad_consistency_is_named() {
 
 #[test]
 fn debug_shows_every_flag() {
-    let outcome = own(&[], &["get", "a", "--debug", "-w", "bogus"]);
+    let flags = "get a --debug -w bogus --user=a:hush --password=hush --auth-jwt-token=hush";
+    let outcome = own(&[], &flags.split(' ').collect::<Vec<_>>());
+    assert!(!outcome.stderr.contains("hush"), "{}", outcome.stderr);
     let shown: Vec<&str> = outcome.stderr.lines().collect();
     assert!(shown.contains(&"ETCDCTL_ENDPOINTS=[127.0.0.1:2379]"));
     assert!(shown.contains(&"ETCDCTL_DIAL_TIMEOUT=2s"));

@@ -9,11 +9,14 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
+use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::{self, Subject};
 use kvorum_e2e::process::{Outcome, run};
 use kvorum_e2e::server::{Server, free_port, new_folder};
 use rustix::fs::OFlags;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
+
+on_each_server!(a_password_is_asked_for_twice_and_not_shown);
 
 /// How long any command may take: the longest one writes 10,000 values.
 const LIMIT: Duration = Duration::from_secs(300);
@@ -167,9 +170,8 @@ fn a_check_of_memory_says_what_it_did() {
     assert_eq!(left.stdout, "");
 }
 
-#[test]
-fn a_password_is_asked_for_twice_and_not_shown() {
-    let Some(server) = Server::start(Subject::Official371, &[]) else {
+fn a_password_is_asked_for_twice_and_not_shown(subject: Subject) {
+    let Some(server) = Server::start(subject, &[]) else {
         return;
     };
     let endpoint = server.endpoint();

@@ -181,7 +181,7 @@ fn environment(line: &mut Line, is_watch: bool) -> Result<(), Failure> {
             return Err(Failure::silent(ERROR));
         }
         if !(is_watch && OF_WATCH.contains(&&*name)) {
-            let variable = format!("{name}={value}");
+            let variable = redacted_setting(&name, &value);
             log(
                 "warn",
                 "unrecognized environment variable",
@@ -210,8 +210,21 @@ fn show_flags(line: &Line) {
             Value::Uint(value) => value.to_string(),
             Value::Duration(value) => go::duration(value),
         };
-        eprintln!("{}={value}", variable(flag.name));
+        eprintln!("{}", redacted_setting(&variable(flag.name), &value));
     }
+}
+
+/// Returns `VARIABLE=value` without passwords and tokens, which would end up in CI logs and bug reports.
+fn redacted_setting(variable: &str, value: &str) -> String {
+    let is_secret = variable.contains("PASS")
+        || variable.contains("TOKEN")
+        || variable.contains("USER") && value.contains(':');
+    let shown = if is_secret && !value.is_empty() {
+        "[redacted]"
+    } else {
+        value
+    };
+    format!("{variable}={shown}")
 }
 
 /// The endpoints that were given, or found by `--discovery-srv`.
@@ -291,12 +304,7 @@ impl Secure {
     /// The configuration that follows; none if nothing asks for TLS.
     pub(crate) fn tls(&self) -> Result<Option<Tls>, Failure> {
         let options = &self.options;
-        let files = [&options.ca_file, &options.cert_file, &options.key_file];
-        let wanted = files.iter().any(|file| file.is_some())
-            || options.server_name.is_some()
-            || options.skip_verify
-            || !self.insecure;
-        if !wanted {
+        if self.insecure && *options == TlsOptions::default() {
             return Ok(None);
         }
         let tls = Tls::new(options);

@@ -154,6 +154,7 @@ metrics! {
     snap_db_save: Histogram in exponential(0.1, 2.0, 10) => "etcd_snap_db_save_total_duration_seconds", "Time to save a received snapshot.";
     snap_fsync: Histogram in MILLISECONDS_UP => "etcd_snap_fsync_duration_seconds", "Time to sync a raft snapshot file.";
     password_hashes: Counter => "kvorum_auth_password_hashes_total", "Passwords hashed or checked with bcrypt; cached logins do not count.";
+    certificate_expiry: Gauge["file"] => "kvorum_certificate_expiry_days", "Days until the first certificate in a file expires; negative afterwards.";
     checkpoint_age: Gauge => "kvorum_checkpoint_age_seconds", "Time since the last checkpoint was durable, or since the start.";
     checkpoint_index: Gauge => "kvorum_checkpoint_index", "Log index that a start would replay from.";
     copied_bytes: Counter => "kvorum_copier_bytes_total", "Bytes that the copier has written.";

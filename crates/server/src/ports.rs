@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use anyhow::anyhow;
+use tracing::info;
 
 use crate::security::ClientSecurity;
 use kvorum_api::facts::MemberFacts;
@@ -12,6 +13,7 @@ use kvorum_api::http::{HttpOptions, HttpPort, Paths};
 use kvorum_api::v3::Services;
 use kvorum_config::version;
 use kvorum_config::{Config, Url};
+use kvorum_logging::Line;
 use kvorum_metrics::Metrics;
 use kvorum_runtime::{Identity, Member, Running};
 use kvorum_traces::Tracer;
@@ -263,6 +265,27 @@ fn settings(config: &Config, metrics: Arc<Metrics>, connections_max: Option<u64>
         max_connections: connections_max.unwrap_or(usize::MAX),
         ..Settings::new(metrics)
     }
+}
+
+/// Logs that the ports are open, with the lines of etcd that tools wait for.
+pub(crate) fn log_open(config: &Config, identity: Identity) {
+    for url in &config.listen_peer_urls {
+        info!(address = url.address(), "serving peer traffic");
+    }
+    for url in &config.listen_metrics_urls {
+        info!(address = %url, "serving metrics");
+    }
+    Line::info("now serving peer/client/metrics")
+        .text("local-member-id", identity.member)
+        .texts(
+            "initial-advertise-peer-urls",
+            &config.initial_advertise_peer_urls,
+        )
+        .texts("listen-peer-urls", &config.listen_peer_urls)
+        .texts("advertise-client-urls", &config.advertise_client_urls)
+        .texts("listen-client-urls", &config.listen_client_urls)
+        .texts("listen-metrics-urls", &config.listen_metrics_urls)
+        .write();
 }
 
 /// Sets the metrics that say who this is and never change.

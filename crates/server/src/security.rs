@@ -3,14 +3,15 @@
 //! Source: etcd v3.7.1 `server/embed/etcd.go`, `server/embed/config.go`.
 
 mod clients;
+pub(crate) mod expiry;
 mod peers;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use kvorum_config::{Config, Tls, Url, cipher_suites};
+use kvorum_config::{Config, Tls, Url, cipher_suites, weak_cipher_suites};
 use kvorum_transport::{Allowed, PairFiles, Side, TlsError, TlsOptions, Versions};
-use tracing::info;
+use tracing::{info, warn};
 
 pub(crate) use clients::ClientSecurity;
 pub(crate) use peers::PeerSecurity;
@@ -81,4 +82,8 @@ fn log_start(side: Side, config: &Config, tls: &Tls, options: &TlsOptions) {
         "starting with {} TLS",
         side.name()
     );
+    let weak = weak_cipher_suites(&config.cipher_suites);
+    if !weak.is_empty() {
+        warn!("cipher-suites" = ?weak, "ignoring weak cipher suites for {} TLS", side.name());
+    }
 }

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use tracing::{info, warn};
 
 use crate::ports;
-use crate::security::{ClientSecurity, PeerSecurity};
+use crate::security::{ClientSecurity, PeerSecurity, expiry};
 use crate::signals::{Signals, StopSignal};
 use crate::{limits, service, upkeep};
 use kvorum_api::v3::{Api, Limits, Services};
@@ -74,6 +74,9 @@ fn serve_until_end(config: &Config, small_pages: Option<SmallPages>) -> anyhow::
     // Ports are taken first: an address in use is told before anything is written.
     let bound = runtime
         .block_on(async { ports::bind(config, security.server.as_ref(), &client_security) })?;
+    let mut certificates = security.certificates;
+    certificates.extend(client_security.certificates);
+    runtime.spawn(expiry::monitor(certificates, Arc::clone(&metrics)));
     let disk = DiskWatch::open(&directory.member().join("state"), &config.wal_directory())?;
     let surroundings = (runtime.handle(), security.dialer);
     let running = start(config, &mut directory, &metrics, surroundings)?;
@@ -198,6 +201,7 @@ async fn live(
         connections_max,
         tracer,
     );
+    ports::log_open(config, member.identity());
     let joining = async {
         if initialized {
             upkeep::after_restart(config, &member).await?;

@@ -89,5 +89,7 @@ pub use stream::{
     Credit, Room, STREAM_QUEUED_BYTES_MAX, STREAM_QUEUED_MESSAGES_MAX, STREAM_REQUESTS_MAX,
     StreamOutput, StreamSink,
 };
-pub use tls::{Allowed, PairFiles, TlsClient, TlsError, TlsOptions, TlsServer, Versions};
+pub use tls::{
+    Allowed, CertificateFile, PairFiles, TlsClient, TlsError, TlsOptions, TlsServer, Versions,
+};
 pub use turn::Turn;

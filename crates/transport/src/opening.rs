@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::time::timeout;
 
 use super::sniff::{self, Protocol};
-use super::socket::{Rewound, Socket};
+use super::socket::{Rewound, Socket, TlsSocket};
 use super::tls::Rejection;
 use super::{Side, TlsServer};
 
@@ -58,12 +58,18 @@ impl Opener {
             }
         };
         match tls.accept(socket, address, self.serves_http2).await {
-            Ok(secured) => Some(OpenedConnection {
-                is_secure: true,
-                certificate_name: secured.common_name,
-                offers_http1: secured.offers_http1,
-                ..self.sniff(secured.socket, address).await?
-            }),
+            Ok(secured) => {
+                let socket = Socket::Tls(Box::new(TlsSocket {
+                    stream: secured.stream,
+                    revocation: secured.revocation,
+                }));
+                Some(OpenedConnection {
+                    is_secure: true,
+                    certificate_name: secured.common_name,
+                    offers_http1: secured.offers_http1,
+                    ..self.sniff(socket, address).await?
+                })
+            }
             Err(rejection) => {
                 self.reject_handshake(address, &rejection);
                 None

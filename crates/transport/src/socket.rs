@@ -9,12 +9,31 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::server::TlsStream;
 
+use crate::tls::RevocationCheck;
+
 /// An accepted connection.
 pub(super) enum Socket {
     Tcp(TcpStream),
     Unix(UnixStream),
     /// One of the others, behind a handshake.
-    Tls(Box<TlsStream<Rewound>>),
+    Tls(Box<TlsSocket>),
+}
+
+/// A connection after its TLS handshake.
+pub(super) struct TlsSocket {
+    pub(super) stream: TlsStream<Rewound>,
+    /// `None` without a revocation list or a client certificate.
+    pub(super) revocation: Option<RevocationCheck>,
+}
+
+impl TlsSocket {
+    /// Returns the stream, unless the client's certificate has been revoked.
+    fn checked(&mut self, cx: &mut Context<'_>) -> io::Result<Pin<&mut TlsStream<Rewound>>> {
+        if let Some(revocation) = &mut self.revocation {
+            revocation.poll(cx)?;
+        }
+        Ok(Pin::new(&mut self.stream))
+    }
 }
 
 impl Socket {
@@ -27,7 +46,7 @@ impl Socket {
         match self {
             Self::Tcp(stream) => Pin::new(stream).poll_read(cx, buffer),
             Self::Unix(stream) => Pin::new(stream).poll_read(cx, buffer),
-            Self::Tls(stream) => Pin::new(stream).poll_read(cx, buffer),
+            Self::Tls(tls) => tls.checked(cx)?.poll_read(cx, buffer),
         }
     }
 
@@ -40,7 +59,7 @@ impl Socket {
         match self {
             Self::Tcp(stream) => Pin::new(stream).poll_write(cx, bytes),
             Self::Unix(stream) => Pin::new(stream).poll_write(cx, bytes),
-            Self::Tls(stream) => Pin::new(stream).poll_write(cx, bytes),
+            Self::Tls(tls) => tls.checked(cx)?.poll_write(cx, bytes),
         }
     }
 
@@ -48,7 +67,7 @@ impl Socket {
     pub(super) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Self::Tcp(_) | Self::Unix(_) => Poll::Ready(Ok(())),
-            Self::Tls(stream) => Pin::new(stream).poll_flush(cx),
+            Self::Tls(tls) => Pin::new(&mut tls.stream).poll_flush(cx),
         }
     }
 
@@ -57,7 +76,7 @@ impl Socket {
         match self {
             Self::Tcp(stream) => Pin::new(stream).poll_shutdown(cx),
             Self::Unix(stream) => Pin::new(stream).poll_shutdown(cx),
-            Self::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
+            Self::Tls(tls) => Pin::new(&mut tls.stream).poll_shutdown(cx),
         }
     }
 }
@@ -103,8 +122,12 @@ impl AsyncWrite for Rewound {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let first = slices.iter().find(|slice| !slice.is_empty());
-        self.socket.poll_write(cx, first.map_or(&[], |slice| slice))
+        // TLS passes one slice per record; they leave in one system call.
+        match &mut self.socket {
+            Socket::Tcp(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
+            Socket::Unix(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
+            Socket::Tls(tls) => tls.checked(cx)?.poll_write_vectored(cx, slices),
+        }
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

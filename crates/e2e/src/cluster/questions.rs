@@ -102,6 +102,7 @@ impl Cluster {
             .arg("--endpoints")
             .arg(endpoints)
             .args(["--command-timeout", "20s"])
+            .args(&self.client_tls)
             .args(arguments);
         run(&mut command, "", COMMAND_LIMIT)
     }

@@ -345,9 +345,14 @@ fn a_revoked_certificate_is_kept_out(subject: Subject) {
     // With a new certificate it is one of them.
     authority.issue("n2", "n2", &["127.0.0.1"]);
     let_in(&mut cluster, 2, &[]);
-    // A list that cannot be read keeps everybody out.
+    // A malformed list locks everybody out of official members; ours keep the previous one.
     fs::write(&list, "rubbish").expect("a file");
-    reject(&mut cluster, 2, &[], "x509: malformed crl");
+    if subject == Subject::Kvorum {
+        assert!(cluster.logs(0, "x509: malformed crl", LIMIT));
+        put_through_each(&cluster, "malformed");
+    } else {
+        reject(&mut cluster, 2, &[], "x509: malformed crl");
+    }
 }
 
 fn names_that_are_not_allowed_are_kept_out(subject: Subject) {

@@ -1,4 +1,4 @@
-//! Our etcdctl and client against official servers that want TLS and users: whom they let in, whom
+//! Our etcdctl and client against servers that want TLS and users: whom they let in, whom
 //! they refuse, and what happens when a server forgets who somebody was.
 
 #[path = "../../../client/docs/secure.rs"]
@@ -12,11 +12,21 @@ use std::time::Duration;
 use kvorum_client::{Client, Config, Credentials, LeaseKeeper, Tls, TlsOptions, Watcher};
 use kvorum_e2e::certificates::Certificates;
 use kvorum_e2e::grpc::block_on;
+use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::{self, Subject, peer};
 use kvorum_e2e::process::{Outcome, run};
 use kvorum_e2e::server::{Server, new_folder};
 use kvorum_proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest};
 use kvorum_proto::ids::LeaseId;
+
+on_each_server!(
+    certificates_open_the_door_or_do_not,
+    a_certificate_for_another_host_is_refused,
+    a_server_may_be_its_own_authority,
+    the_name_in_a_certificate_is_the_user,
+    a_forgotten_token_is_renewed_by_calls_watches_and_keep_alives,
+    a_wrong_password_is_said_once_and_nothing_is_repeated
+);
 
 /// How long any answer may take.
 const LIMIT: Duration = Duration::from_secs(120);
@@ -34,8 +44,8 @@ fn folder() -> Folder {
     Folder(new_folder())
 }
 
-/// An official server with TLS, which asks clients for certificates.
-fn secure_server(certificates: &Certificates, name: &str) -> Option<Server> {
+/// A server with TLS, which asks clients for certificates.
+fn secure_server(subject: Subject, certificates: &Certificates, name: &str) -> Option<Server> {
     let flags = [
         "--cert-file",
         &certificates.path(&format!("{name}.pem")),
@@ -45,7 +55,7 @@ fn secure_server(certificates: &Certificates, name: &str) -> Option<Server> {
         &certificates.path("ca.pem"),
         "--client-cert-auth",
     ];
-    Server::start_secure(Subject::Official371, &flags)
+    Server::start_secure(subject, &flags)
 }
 
 fn etcdctl(tool: &PathBuf, endpoint: &str, arguments: &[&str]) -> Outcome {
@@ -65,13 +75,12 @@ fn comparable(outcome: &Outcome) -> (Option<i32>, String, Vec<String>) {
     )
 }
 
-#[test]
-fn certificates_open_the_door_or_do_not() {
+fn certificates_open_the_door_or_do_not(subject: Subject) {
     let folder = folder();
     let files = Certificates::new(&folder.0);
     let (Some(official), Some(server)) = (
         peer("etcd-3.7.1", "etcdctl"),
-        secure_server(&files, "server"),
+        secure_server(subject, &files, "server"),
     ) else {
         return;
     };
@@ -145,11 +154,10 @@ fn certificates_open_the_door_or_do_not() {
     }
 }
 
-#[test]
-fn a_certificate_for_another_host_is_refused() {
+fn a_certificate_for_another_host_is_refused(subject: Subject) {
     let folder = folder();
     let files = Certificates::new(&folder.0);
-    let Some(server) = secure_server(&files, "elsewhere") else {
+    let Some(server) = secure_server(subject, &files, "elsewhere") else {
         return;
     };
     let flags = [
@@ -182,15 +190,14 @@ fn a_certificate_for_another_host_is_refused() {
 }
 
 /// Simple recipes make one certificate that is server and authority in one.
-#[test]
-fn a_server_may_be_its_own_authority() {
+fn a_server_may_be_its_own_authority(subject: Subject) {
     let folder = folder();
     let files = Certificates::new(&folder.0);
     let (cert, key) = (files.path("alone.pem"), files.path("alone.key"));
     let flags = ["--cert-file", &cert, "--key-file", &key];
     let (Some(official), Some(server)) = (
         peer("etcd-3.7.1", "etcdctl"),
-        Server::start_secure(Subject::Official371, &flags),
+        Server::start_secure(subject, &flags),
     ) else {
         return;
     };
@@ -245,11 +252,10 @@ fn files_that_cannot_be_used_end_the_tool_at_once() {
     }
 }
 
-#[test]
-fn the_name_in_a_certificate_is_the_user() {
+fn the_name_in_a_certificate_is_the_user(subject: Subject) {
     let folder = folder();
     let files = Certificates::new(&folder.0);
-    let Some(server) = secure_server(&files, "server") else {
+    let Some(server) = secure_server(subject, &files, "server") else {
         return;
     };
     let flags = [
@@ -297,8 +303,8 @@ fn put(key: &str) -> PutRequest {
 }
 
 /// A server with the user `root`, who alone may do anything.
-fn server_with_users() -> Option<(Server, Client)> {
-    let server = Server::start(Subject::Official371, &[])?;
+fn server_with_users(subject: Subject) -> Option<(Server, Client)> {
+    let server = Server::start(subject, &[])?;
     let nobody = Client::new(&Config::new([server.endpoint()])).expect("a client");
     let nobody = nobody.with_timeout(LIMIT);
     block_on(async {
@@ -340,10 +346,9 @@ async fn renewed(keeper: &mut LeaseKeeper) {
     assert!(next.expect("in time").expect("no error").is_some());
 }
 
-/// The official server keeps its tokens in memory: a restart forgets them all.
-#[test]
-fn a_forgotten_token_is_renewed_by_calls_watches_and_keep_alives() {
-    let Some((mut server, root)) = server_with_users() else {
+/// A server keeps its tokens in memory: a restart forgets them all.
+fn a_forgotten_token_is_renewed_by_calls_watches_and_keep_alives(subject: Subject) {
+    let Some((mut server, root)) = server_with_users(subject) else {
         return;
     };
     block_on(async {
@@ -377,9 +382,8 @@ fn a_forgotten_token_is_renewed_by_calls_watches_and_keep_alives() {
     });
 }
 
-#[test]
-fn a_wrong_password_is_said_once_and_nothing_is_repeated() {
-    let Some((server, _)) = server_with_users() else {
+fn a_wrong_password_is_said_once_and_nothing_is_repeated(subject: Subject) {
+    let Some((server, _)) = server_with_users(subject) else {
         return;
     };
     let mut config = Config::new([server.endpoint()]);

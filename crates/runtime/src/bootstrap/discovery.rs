@@ -10,10 +10,11 @@
 //! `server/etcdserver/api/v3discovery/discovery.go`.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::time::Duration;
 
-use kvorum_client::{Client, Credentials, KeyRange, look_up_service};
+use kvorum_client::{Client, Credentials, KeyRange, Tls, TlsOptions, look_up_service};
 use kvorum_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum_proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest};
 use kvorum_proto::ids::MemberId;
@@ -27,6 +28,8 @@ const REGISTRY: &str = "/_etcd/registry";
 
 /// The pause after a failed call doubles each time, up to this.
 const PAUSE_MAX: Duration = Duration::from_secs(256);
+
+const WRONG_PASSWORD: &str = "etcdserver: authentication failed, invalid user ID or password";
 
 /// Why no list of members was found.
 #[derive(Debug, thiserror::Error)]
@@ -160,6 +163,30 @@ pub(super) async fn by_service(config: &Config, own: MemberId) -> Result<String,
     Ok(list)
 }
 
+/// Returns the TLS settings for the discovery service, or `None` if no flag asks for TLS.
+///
+/// Source: etcd v3.7.1 `client/v3/config.go`, `newTLSConfig`.
+fn service_tls(settings: &Discovery) -> Result<Option<Tls>, kvorum_client::Error> {
+    let file = |path: &OsString| (!path.is_empty()).then(|| path.into());
+    let options = TlsOptions {
+        ca_file: file(&settings.cacert),
+        cert_file: file(&settings.cert),
+        key_file: file(&settings.key),
+        server_name: None,
+        skip_verify: settings.insecure_skip_tls_verify,
+    };
+    (options != TlsOptions::default() || !settings.insecure_transport)
+        .then(|| Tls::new(&options))
+        .transpose()
+}
+
+/// Whether requests to an endpoint cross the network unencrypted.
+fn is_plaintext(endpoint: &str, has_tls: bool) -> bool {
+    endpoint
+        .split_once("://")
+        .map_or(!has_tls, |(scheme, _)| scheme.eq_ignore_ascii_case("http"))
+}
+
 /// The keys of one cluster that is to be.
 struct Registry {
     client: Client,
@@ -182,6 +209,15 @@ impl Registry {
             Some((name, password)) if settings.password.is_empty() => (name, password),
             _ => (settings.user.as_str(), settings.password.as_str()),
         };
+        let tls = service_tls(settings)?;
+        for endpoint in &settings.endpoints {
+            if !name.is_empty() && is_plaintext(endpoint, tls.is_some()) {
+                warn!(
+                    endpoint,
+                    "sending the discovery password without TLS; use an https endpoint"
+                );
+            }
+        }
         let defaults = kvorum_client::Config::new(endpoints);
         let client = Client::new(&kvorum_client::Config {
             dial_timeout: settings.dial_timeout.to_duration(),
@@ -191,6 +227,7 @@ impl Registry {
                 user: name.to_owned(),
                 password: password.to_owned(),
             }),
+            tls,
             ..defaults
         })?;
         let prefix = format!("{REGISTRY}/{}", settings.token);
@@ -201,7 +238,7 @@ impl Registry {
         })
     }
 
-    /// Calls until the service serves; what its keys say against it is final.
+    /// Retries until the service answers. A wrong password and errors about the keys are final.
     async fn persist<T, F: Future<Output = Result<T, ServiceError>>>(
         &self,
         call: impl Fn() -> F,
@@ -209,8 +246,12 @@ impl Registry {
         let mut pause = Duration::from_secs(1);
         loop {
             match call().await {
-                Err(ServiceError::Client(error)) => {
-                    warn!(%error, pause = %format_args!("{pause:?}"), "the discovery service cannot be called; trying again");
+                Err(ServiceError::Client(error)) if !error.says(WRONG_PASSWORD) => {
+                    let reason = match &error {
+                        kvorum_client::Error::DeadlineExceeded { reason, .. } => reason.as_deref(),
+                        _ => None,
+                    };
+                    warn!(%error, reason, pause = %format_args!("{pause:?}"), "the discovery service cannot be called; trying again");
                     sleep(pause).await;
                     pause = (2 * pause).min(PAUSE_MAX);
                 }

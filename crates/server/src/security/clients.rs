@@ -9,7 +9,7 @@ use tracing::warn;
 
 use super::{given, log_start, self_signed, with_protocols};
 use kvorum_config::{Config, Url};
-use kvorum_transport::{Side, TlsOptions, TlsServer};
+use kvorum_transport::{CertificateFile, Side, TlsOptions, TlsServer};
 
 /// The TLS servers of the client side.
 pub(crate) struct ClientSecurity {
@@ -17,6 +17,8 @@ pub(crate) struct ClientSecurity {
     pub(crate) clients: Option<Arc<TlsServer>>,
     /// For metrics URLs; `None` without an https URL among them.
     pub(crate) metrics: Option<Arc<TlsServer>>,
+    /// The files whose expiry is monitored.
+    pub(crate) certificates: Vec<CertificateFile>,
 }
 
 impl ClientSecurity {
@@ -48,7 +50,9 @@ impl ClientSecurity {
         }
         let has_tls = clients().any(Url::is_tls);
         let has_secure_metrics = config.listen_metrics_urls.iter().any(Url::is_tls);
+        let mut certificates = Vec::new();
         if has_tls || has_secure_metrics {
+            certificates = CertificateFile::open_all(&options);
             log_start(Side::Client, config, tls, &options);
         }
         // Only metrics ports compare the client's address with its certificate.
@@ -60,6 +64,7 @@ impl ClientSecurity {
         Ok(Self {
             clients: has_tls.then(|| server(&for_clients)).transpose()?,
             metrics: has_secure_metrics.then(|| server(&options)).transpose()?,
+            certificates,
         })
     }
 }

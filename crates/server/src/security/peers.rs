@@ -10,7 +10,7 @@ use tracing::warn;
 use super::{given, log_start, self_signed, with_protocols};
 use kvorum_config::{Config, Scheme};
 use kvorum_runtime::peer::Dialer;
-use kvorum_transport::{Side, TlsClient, TlsError, TlsOptions, TlsServer};
+use kvorum_transport::{CertificateFile, Side, TlsClient, TlsError, TlsOptions, TlsServer};
 
 /// What the peer side is secured with.
 pub(crate) struct PeerSecurity {
@@ -18,6 +18,8 @@ pub(crate) struct PeerSecurity {
     pub(crate) server: Option<Arc<TlsServer>>,
     /// For calls to members whose URLs have https.
     pub(crate) dialer: Dialer,
+    /// The files whose expiry is monitored.
+    pub(crate) certificates: Vec<CertificateFile>,
 }
 
 impl PeerSecurity {
@@ -50,6 +52,7 @@ impl PeerSecurity {
         if is_used {
             log_start(Side::Peer, config, tls, &options);
         }
+        let certificates = CertificateFile::open_all(&options);
         let client = TlsClient::new(options);
         if is_used {
             client.check()?;
@@ -57,6 +60,7 @@ impl PeerSecurity {
         Ok(Self {
             server: server.map(Arc::new),
             dialer: Dialer::new(client, config.local_address()),
+            certificates,
         })
     }
 }

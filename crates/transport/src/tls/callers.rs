@@ -35,7 +35,7 @@ pub(super) fn verifier(
     let authorities = Authorities::new(trusted, algorithms);
     let judge = move |chain: &PresentedChain<'_>, found: Finding| {
         if !trust::is_named(&named, chain.leaf, &found) {
-            authorities.verify_ca_leaf(chain, Purpose::Client, found)?;
+            authorities.verify_like_go(chain, Purpose::Client, found)?;
         }
         allowed.check(chain.leaf)
     };

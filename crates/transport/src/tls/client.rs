@@ -51,7 +51,10 @@ impl TlsClient {
         }
         let files = self.options.ca_file.iter().cloned().collect();
         let options = self.options.clone();
-        let made = Reloadable::new(files, move || make(&options))?;
+        let pair = options.own_pair().cloned();
+        let pair = pair.map(|files| Pair::open(files, Protocols::new(&options).provider));
+        let pair = pair.transpose()?;
+        let made = Reloadable::new(files, move || make(&options, pair.clone()))?;
         // Who was faster has read the same files.
         Ok(self.config.get_or_init(|| made).get())
     }
@@ -77,16 +80,14 @@ impl TlsClient {
     }
 }
 
-fn make(options: &TlsOptions) -> Result<ClientConfig, TlsError> {
+fn make(options: &TlsOptions, pair: Option<Arc<Pair>>) -> Result<ClientConfig, TlsError> {
     let Protocols { provider, versions } = Protocols::new(options);
-    let pair = options.own_pair().cloned();
-    let pair = pair.map(|files| Pair::open(files, Arc::clone(&provider)));
     let verifier = verifier(options, Arc::clone(&provider))?;
     let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(versions)?
         .dangerous()
         .with_custom_certificate_verifier(verifier);
-    let mut config = match pair.transpose()? {
+    let mut config = match pair {
         Some(pair) => builder.with_client_cert_resolver(pair as Arc<dyn ResolvesClientCert>),
         None => builder.with_no_client_auth(),
     };

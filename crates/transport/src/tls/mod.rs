@@ -11,11 +11,13 @@
 mod callers;
 mod certificate;
 mod client;
+mod expiry;
 mod generate;
 mod names;
 mod pair;
 mod protocols;
 mod reload;
+mod revocation;
 mod server;
 mod words;
 
@@ -23,10 +25,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub use client::TlsClient;
+pub use expiry::CertificateFile;
 pub use names::Allowed;
 pub use protocols::Versions;
 pub use server::TlsServer;
 
+pub(super) use revocation::RevocationCheck;
 pub(super) use server::Rejection;
 
 /// Time for a handshake. Source: as above, `tlsHandshakeTimeout`.
@@ -45,7 +49,7 @@ pub struct TlsOptions {
     pub demands_certificate: bool,
     /// Whose certificates are taken, of callers and of those who are called.
     pub allowed: Allowed,
-    /// List of revoked certificates of callers, in DER.
+    /// List of revoked certificates of callers, in DER or PEM.
     pub crl_file: Option<PathBuf>,
     /// Callers may only call from where their certificate says.
     pub checks_address: bool,

@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use kvorum_client::trust;
 use rustls::client::ResolvesClientCert;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::{self, PemObject};
@@ -35,17 +36,19 @@ impl Pair {
     }
 }
 
-fn read(files: &PairFiles, provider: &CryptoProvider) -> Result<CertifiedKey, TlsError> {
+/// Reads a certificate chain and checks that the key belongs to it.
+pub(super) fn read(files: &PairFiles, provider: &CryptoProvider) -> Result<CertifiedKey, TlsError> {
     let PairFiles { cert, key } = files;
     let chain: Result<Vec<_>, _> = CertificateDer::pem_file_iter(cert)
         .and_then(Iterator::collect)
-        .map_err(|error| unusable(cert, error));
+        .map_err(|error| unusable(cert, "certificate", error));
     let chain: Vec<CertificateDer<'static>> = chain?;
     if chain.is_empty() {
-        return Err(unusable(cert, pem::Error::NoItemsFound));
+        return Err(unusable(cert, "certificate", pem::Error::NoItemsFound));
     }
-    let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| unusable(key, error))?;
-    CertifiedKey::from_der(chain, secret, provider).map_err(|error| {
+    let secret = PrivateKeyDer::from_pem_file(key)
+        .map_err(|error| unusable(key, "unencrypted private key", error))?;
+    trust::certified_key(chain, secret, provider).map_err(|error| {
         let reason = match error {
             rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
                 format!("is not the key of {}", cert.display())
@@ -75,14 +78,14 @@ impl ResolvesClientCert for Pair {
     }
 }
 
-fn unusable(path: &Path, error: pem::Error) -> TlsError {
+fn unusable(path: &Path, expected: &str, error: pem::Error) -> TlsError {
     let content = |reason: &dyn fmt::Display| TlsError::Content {
         path: path.to_owned(),
         reason: reason.to_string(),
     };
     match error {
         pem::Error::Io(error) => open_error(path, &error),
-        pem::Error::NoItemsFound => content(&"nothing of the kind in it"),
+        pem::Error::NoItemsFound => content(&format!("no {expected} in PEM format found")),
         error => content(&error),
     }
 }

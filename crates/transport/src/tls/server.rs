@@ -1,33 +1,33 @@
 //! Handshakes of those who call.
 
+use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::{fs, io};
 
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use rustls::server::{Acceptor, NoServerSessionStorage, WebPkiClientVerifier};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::callers;
-use super::certificate::{self, Certificate};
+use super::certificate::Certificate;
 use super::names::check_address;
-use super::pair::{Pair, open_error};
+use super::pair::Pair;
 use super::protocols::Protocols;
 use super::reload::Reloadable;
+use super::revocation::{RevocationCheck, RevocationList};
 use super::words::in_words;
 use super::{HANDSHAKE_TIMEOUT, TlsError, TlsOptions};
-use crate::socket::{Rewound, Socket};
 
 /// TLS of a port.
 #[derive(Debug)]
 pub struct TlsServer {
     /// Reloaded when the CA bundle changes.
     configs: Reloadable<Configs>,
-    crl_file: Option<PathBuf>,
+    revoked: Option<RevocationList>,
     checks_address: bool,
 }
 
@@ -40,8 +40,9 @@ struct Configs {
 }
 
 /// A connection after its handshake.
-pub(crate) struct SecuredConnection {
-    pub(crate) socket: Socket,
+pub(crate) struct SecuredConnection<S> {
+    pub(crate) stream: TlsStream<S>,
+    pub(crate) revocation: Option<RevocationCheck>,
     /// The common name in the client's certificate.
     pub(crate) common_name: Option<String>,
     /// The client offered HTTP/1, which no gRPC client does.
@@ -76,10 +77,16 @@ impl TlsServer {
     /// A file cannot be used, or there is no certificate.
     pub fn new(options: &TlsOptions) -> Result<Self, TlsError> {
         let files = options.ca_file.iter().cloned().collect();
+        let pair = options.pair.clone().ok_or(TlsError::NoPair)?;
+        let pair = Pair::open(pair, Protocols::new(options).provider)?;
         let made_of = options.clone();
         Ok(Self {
-            configs: Reloadable::new(files, move || Configs::new(&made_of))?,
-            crl_file: options.crl_file.clone(),
+            configs: Reloadable::new(files, move || Configs::new(&made_of, Arc::clone(&pair)))?,
+            revoked: options
+                .crl_file
+                .as_deref()
+                .map(RevocationList::open)
+                .transpose()?,
             checks_address: options.checks_address,
         })
     }
@@ -89,12 +96,12 @@ impl TlsServer {
     /// # Errors
     /// The caller speaks something else, shows no certificate that is taken, or takes longer than
     /// [`HANDSHAKE_TIMEOUT`].
-    pub(crate) async fn accept(
+    pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
-        socket: Rewound,
+        socket: S,
         address: &str,
         serves_http2: bool,
-    ) -> Result<SecuredConnection, Rejection> {
+    ) -> Result<SecuredConnection<S>, Rejection> {
         let mut hello = HelloFields::default();
         let handshake = timeout(
             HANDSHAKE_TIMEOUT,
@@ -115,10 +122,10 @@ impl TlsServer {
             }
         };
         let (_, session) = stream.get_ref();
-        let mut common_name = None;
+        let (mut common_name, mut revocation) = (None, None);
         if let Some(chain) = session.peer_certificates() {
-            let leaf = self.check(chain, address).await.map_err(|refused| {
-                let Refused { error, certificate } = refused;
+            let (leaf, check) = self.check(chain, address).await.map_err(|refused| {
+                let CertificateRefusal { error, certificate } = refused;
                 let Certificate {
                     hosts, addresses, ..
                 } = certificate;
@@ -130,20 +137,22 @@ impl TlsServer {
                 }
             })?;
             common_name = Some(leaf.common_name);
+            revocation = check;
         }
         Ok(SecuredConnection {
-            socket: Socket::Tls(Box::new(stream)),
+            stream,
+            revocation,
             common_name,
             offers_http1: hello.offers_http1,
         })
     }
 
-    async fn shake(
+    async fn shake<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
-        socket: Rewound,
+        socket: S,
         serves_http2: bool,
         fields: &mut HelloFields,
-    ) -> io::Result<TlsStream<Rewound>> {
+    ) -> io::Result<TlsStream<S>> {
         let begun = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
         let hello = begun.client_hello();
         if let Some(name) = hello.server_name() {
@@ -168,44 +177,43 @@ impl TlsServer {
         &self,
         chain: &[CertificateDer<'_>],
         address: &str,
-    ) -> Result<Certificate, Refused> {
+    ) -> Result<(Certificate, Option<RevocationCheck>), CertificateRefusal> {
         let mut certificates = Vec::new();
         for certificate in chain {
             let read = Certificate::read(certificate);
-            certificates.push(read.ok_or_else(|| Refused {
+            certificates.push(read.ok_or_else(|| CertificateRefusal {
                 error: "x509: malformed certificate".to_owned(),
                 certificate: Certificate::default(),
             })?);
         }
         let checked = async {
             // A unix socket has no address to compare with.
-            let address = address.parse::<SocketAddr>().ok();
+            let remote = address.parse::<SocketAddr>().ok();
             if let (true, Some(address), Some(leaf)) =
-                (self.checks_address, address, certificates.first())
+                (self.checks_address, remote, certificates.first())
             {
                 let look_up = check_address(leaf, address.ip().to_canonical());
                 let late = |_| "i/o timeout".to_owned();
                 timeout(HANDSHAKE_TIMEOUT, look_up).await.map_err(late)??;
             }
-            match &self.crl_file {
-                Some(file) => check_revoked(file, &certificates),
-                None => Ok(()),
-            }
+            let serials = certificates.iter().map(|it| it.serial.clone());
+            let revoked = self.revoked.as_ref();
+            revoked
+                .map(|list| list.admit(serials.collect(), address))
+                .transpose()
         };
         let checked = checked.await;
         let certificate = certificates.into_iter().next().unwrap_or_default();
         match checked {
-            Ok(()) => Ok(certificate),
-            Err(error) => Err(Refused { error, certificate }),
+            Ok(revocation) => Ok((certificate, revocation)),
+            Err(error) => Err(CertificateRefusal { error, certificate }),
         }
     }
 }
 
 impl Configs {
-    fn new(options: &TlsOptions) -> Result<Self, TlsError> {
+    fn new(options: &TlsOptions, pair: Arc<Pair>) -> Result<Self, TlsError> {
         let Protocols { provider, versions } = Protocols::new(options);
-        let pair = options.pair.clone().ok_or(TlsError::NoPair)?;
-        let pair = Pair::open(pair, Arc::clone(&provider))?;
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(versions)?;
         let callers = if options.ca_file.is_some() || options.demands_certificate {
@@ -229,23 +237,7 @@ impl Configs {
 }
 
 /// Why a certificate is not taken.
-struct Refused {
+struct CertificateRefusal {
     error: String,
     certificate: Certificate,
-}
-
-/// Whether none of these certificates is in a list as it is now.
-fn check_revoked(file: &Path, certificates: &[Certificate]) -> Result<(), String> {
-    // In memory already, as a rule: not worth a thread of its own.
-    let list = fs::read(file).map_err(|error| open_error(file, &error).to_string())?;
-    let revoked = certificate::revoked(&list).ok_or("x509: malformed crl")?;
-    let hit = certificates.iter().find(|it| revoked.contains(&it.serial));
-    hit.map_or(Ok(()), |hit| {
-        let serial: String = hit
-            .serial
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect();
-        Err(format!("transport: certificate serial {serial} revoked"))
-    })
 }

@@ -16,7 +16,9 @@ pub(super) fn in_words(error: &io::Error) -> String {
             PeerIncompatible::NoCipherSuitesInCommon => {
                 "tls: no cipher suite supported by both client and server"
             }
-            PeerIncompatible::Tls12NotOffered
+            // Clients before TLS 1.2 lack this extension, which `rustls` notices before their version.
+            PeerIncompatible::SignatureAlgorithmsExtensionRequired
+            | PeerIncompatible::Tls12NotOffered
             | PeerIncompatible::Tls12NotOfferedOrEnabled
             | PeerIncompatible::SupportedVersionsExtensionRequired => {
                 "tls: client offered only unsupported versions"

@@ -1,6 +1,8 @@
 //! Puts, reads, compares, watches and leases through the `etcd-client` library, and prints what
 //! comes back.
 
+mod failover;
+
 use std::time::Duration;
 
 use etcd_client::{
@@ -11,7 +13,10 @@ use etcd_client::{
 async fn main() -> Result<(), Error> {
     let endpoint = std::env::args()
         .nth(1)
-        .expect("usage: rust-client ENDPOINT");
+        .expect("usage: rust-client ENDPOINT | failover ENDPOINT...");
+    if endpoint == "failover" {
+        return failover::run(std::env::args().skip(2).collect()).await;
+    }
     let mut client = Client::connect([endpoint], None).await?;
     keys(&mut client).await?;
     transaction(&mut client).await?;

@@ -1,7 +1,16 @@
 //! TLS on the client ports: client certificates, ALPN, and the log lines for rejected clients.
 
+mod chains;
+mod deployments;
+mod discovery;
+mod libraries;
+mod ports;
+mod rotation;
+mod tools;
+
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +19,7 @@ use kvorum_e2e::certificates::Authority;
 use kvorum_e2e::grpc::block_on;
 use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::Subject;
+use kvorum_e2e::process::{Outcome, run};
 use kvorum_e2e::server::{Server, free_port, new_folder};
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject as _;
@@ -120,24 +130,72 @@ async fn health_over_http2(stream: TlsStream<TcpStream>) -> Result<String, h2::E
     Ok(format!("{} {kind:?} {length}", body.0.status))
 }
 
-/// Creates a folder with the CA `ca.pem` and the certificate `server.pem`, signed by it.
+/// Creates a folder with the CA `ca.pem` and the certificates `server.pem` and `client.pem`, signed by it.
 fn new_authority() -> (PathBuf, Authority) {
     let folder = new_folder();
     let ca = Authority::new(&folder, "ca");
     ca.issue("server", "server", &["127.0.0.1"]);
+    ca.issue("client", "client", &[]);
     (folder, ca)
 }
 
 /// Starts a server with `server.pem` from `folder`. In `flags`, `{}` stands for the folder.
 fn start(subject: Subject, folder: &Path, flags: &[&str]) -> Option<Server> {
-    let own = ["--cert-file={}/server.pem", "--key-file={}/server.key"];
-    let flags = own.iter().chain(flags);
-    let flags: Vec<String> = flags
-        .map(|flag| flag.replace("{}", &folder.display().to_string()))
-        .collect();
-    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-    Server::start_secure(subject, &flags)
+    let flags = words(folder, &format!("{SERVER} {}", flags.join(" ")));
+    Server::start_secure(subject, &strs(&flags))
 }
+
+/// Splits a command line at white space. `{}` stands for the folder.
+fn words(folder: &Path, line: &str) -> Vec<String> {
+    let folder = folder.display().to_string();
+    line.split_whitespace()
+        .map(|word| word.replace("{}", &folder))
+        .collect()
+}
+
+fn strs(words: &[String]) -> Vec<&str> {
+    words.iter().map(String::as_str).collect()
+}
+
+/// Prepares a program to run in `folder`.
+fn command(program: impl AsRef<Path>, folder: &Path, line: &str) -> Command {
+    let mut command = Command::new(program.as_ref());
+    command.current_dir(folder).args(words(folder, line));
+    command
+}
+
+/// Runs an etcdctl in `folder`, with timeouts for a busy machine.
+fn etcdctl(tool: &Path, folder: &Path, endpoint: &str, line: &str) -> Outcome {
+    let line = format!("--endpoints={endpoint} --dial-timeout=30s --command-timeout=30s {line}");
+    run(&mut command(tool, folder, &line), "", LIMIT)
+}
+
+/// Returns the standard output of a program that must have succeeded.
+#[track_caller]
+fn stdout(outcome: Outcome) -> String {
+    assert_eq!(outcome.code, Some(0), "{outcome:?}");
+    outcome.stdout
+}
+
+fn openssl(folder: &Path, line: &str) {
+    stdout(run(&mut command("openssl", folder, line), "", LIMIT));
+}
+
+/// The commands of etcdctl that create `root:secret` and `app:secret`, who may use the keys that begin with `/`.
+const ENABLE_AUTH: [&str; 6] = [
+    "user add root:secret",
+    "user add app:secret",
+    "role add app",
+    "role grant-permission app --prefix readwrite /",
+    "user grant-role app app",
+    "auth enable",
+];
+
+/// The server's certificate. Cheap password hashes keep the tests fast.
+const SERVER: &str = "--cert-file={}/server.pem --key-file={}/server.key --bcrypt-cost=4";
+
+/// The flags of etcdctl for `client.pem`.
+const CLIENT: &str = "--cacert={}/ca.pem --cert={}/client.pem --key={}/client.key";
 
 /// Flags that demand client certificates signed by `ca.pem`.
 const CLIENT_AUTH: [&str; 2] = ["--client-cert-auth", "--trusted-ca-file={}/ca.pem"];
@@ -155,8 +213,7 @@ fn get_health(folder: &Path, certificate: Option<&str>, port: u16) -> String {
 }
 
 fn client_certificates_and_alpn_are_checked(subject: Subject) {
-    let (folder, ca) = new_authority();
-    ca.issue("client", "client", &[]);
+    let (folder, _ca) = new_authority();
     Authority::new(&folder, "other-ca").issue("other", "other", &[]);
     let Some(server) = start(subject, &folder, &CLIENT_AUTH) else {
         return;
@@ -251,7 +308,6 @@ fn revoked_and_unlisted_clients_are_rejected(subject: Subject) {
     assert!(server.logs("revoked", LIMIT));
     assert_eq!(get("stranger"), "closed");
     assert!(server.logs("client certificate authentication failed", LIMIT));
-    // The CRL is read for each connection.
     ca.revoke("crl", &["good"]);
     assert_eq!(get("good"), "closed");
     assert_eq!(get("revoked"), SERVED);
@@ -311,39 +367,4 @@ fn http_only_port_supports_tls(subject: Subject) {
     let result = block_on(client.get_health(port));
     assert!(result.contains(" 200 OK"), "{result}");
     fs::remove_dir_all(folder).expect("the folder exists");
-}
-
-/// Official servers fail handshakes between the steps of a replacement, and do not reload the CA bundle.
-#[test]
-fn certificates_can_be_replaced_step_by_step() {
-    let (folder, old) = new_authority();
-    let copy = |from: &str, to: &str| {
-        fs::copy(folder.join(from), folder.join(to)).expect("a file");
-    };
-    let new = Authority::new(&folder, "new-ca");
-    old.issue("old-client", "old", &[]);
-    new.issue("new-server", "new", &["127.0.0.1"]);
-    new.issue("new-client", "new", &[]);
-    copy("ca.pem", "old-ca.pem");
-    copy("ca.pem", "trusted.pem");
-    let flags = ["--client-cert-auth", "--trusted-ca-file={}/trusted.pem"];
-    let server = start(Subject::Kvorum, &folder, &flags).expect("the server is built");
-    let get = |trusted: &str, certificate: &str| {
-        copy(trusted, "ca.pem");
-        get_health(&folder, Some(certificate), server.port())
-    };
-    assert_eq!(get("old-ca.pem", "old-client"), SERVED);
-    copy("new-server.pem", "server.pem");
-    let result = get("old-ca.pem", "old-client");
-    assert_eq!(result, SERVED, "the key does not match yet");
-    assert!(server.logs("keeping the previous ones", LIMIT));
-    copy("new-server.key", "server.key");
-    assert_eq!(get("old-ca.pem", "old-client"), "closed");
-    assert_eq!(get("new-ca.pem", "old-client"), SERVED);
-    assert_eq!(get("new-ca.pem", "new-client"), "closed");
-    copy("new-ca.pem", "trusted.pem");
-    assert_eq!(get("new-ca.pem", "new-client"), SERVED);
-    assert_eq!(get("new-ca.pem", "old-client"), "closed");
-    drop(server);
-    fs::remove_dir_all(&folder).expect("the folder exists");
 }

@@ -1,0 +1,145 @@
+//! Certificates as OpenSSL recipes produce them. The official server shows which ones Go accepts.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+
+use kvorum_client::trust;
+use kvorum_e2e::grpc::block_on;
+use kvorum_e2e::on_each_server;
+use kvorum_e2e::peers::{self, Subject};
+use kvorum_e2e::server::new_folder;
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::pki_types::PrivateKeyDer;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+
+use super::{
+    CLIENT_AUTH, LIMIT, TestClient, connect, etcdctl, health_over_http2, openssl, start, stdout,
+};
+
+on_each_server!(chains_are_judged_as_in_go);
+
+pub(crate) const RSA: &str = "rsa:2048";
+const P256: &str = "ec -pkeyopt ec_paramgen_curve:P-256";
+pub(crate) const CA: &str = "basicConstraints=critical,CA:TRUE";
+const LEAF: &str = "basicConstraints=CA:FALSE";
+
+/// Creates `NAME.pem` and `NAME.key`. Without extensions, OpenSSL before 3.2 issues X.509 version 1.
+pub(crate) fn issue(folder: &Path, name: &str, issuer: &str, key: &str, extensions: &str) {
+    openssl(
+        folder,
+        &format!("req -new -nodes -newkey {key} -subj /CN={name} -keyout {name}.key -out request"),
+    );
+    let mut line = format!("x509 -req -in request -days 365 -out {name}.pem");
+    if issuer == name {
+        line += &format!(" -signkey {name}.key");
+    } else {
+        line += &format!(" -CA {issuer}.pem -CAkey {issuer}.key -CAcreateserial");
+    }
+    if !extensions.is_empty() {
+        fs::write(folder.join("extensions"), extensions).expect("a file");
+        line += " -extfile extensions";
+    }
+    openssl(folder, &line);
+}
+
+/// Whether the server answers a client that presents `chain` and signs with the key of `signer`.
+fn is_served(folder: &Path, port: u16, chain: &[&str], signer: &str) -> bool {
+    let read =
+        |name| trust::certificates(&folder.join(format!("{name}.pem"))).expect("a certificate");
+    let key = PrivateKeyDer::from_pem_file(folder.join(format!("{signer}.key"))).expect("a key");
+    let key = default_provider()
+        .key_provider
+        .load_private_key(key)
+        .expect("a supported key");
+    let pair = CertifiedKey::new(chain.iter().flat_map(read).collect(), key);
+    let mut config = TestClient {
+        folder,
+        certificate: None,
+        alpn: &["h2"],
+    }
+    .config();
+    config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(pair));
+    block_on(async {
+        health_over_http2(connect(config, port).await.ok()?)
+            .await
+            .ok()
+    })
+    .is_some()
+}
+
+fn chains_are_judged_as_in_go(subject: Subject) {
+    let folder = new_folder();
+    issue(&folder, "ca", "ca", RSA, CA);
+    issue(&folder, "stranger", "stranger", P256, CA);
+    issue(&folder, "server", "ca", P256, "subjectAltName=IP:127.0.0.1");
+    // Name, issuer, key, extensions, and whether it is accepted.
+    let cases = [
+        ("v1", "ca", P256, "", true),
+        ("v1-rsa", "ca", RSA, "", true),
+        ("ed25519", "ca", "ed25519", LEAF, true),
+        (
+            "p384",
+            "ca",
+            "ec -pkeyopt ec_paramgen_curve:P-384",
+            LEAF,
+            true,
+        ),
+        (
+            "any-usage",
+            "ca",
+            P256,
+            "extendedKeyUsage=anyExtendedKeyUsage",
+            true,
+        ),
+        ("intermediate", "ca", P256, CA, true),
+        ("v1-by-intermediate", "intermediate", P256, "", true),
+        ("pinned", "stranger", P256, LEAF, true),
+        ("pinned-self-signed", "pinned-self-signed", P256, LEAF, true),
+        ("by-pinned", "pinned", P256, LEAF, false),
+        ("by-v1", "v1", P256, LEAF, false),
+        ("v1-by-leaf", "p384", P256, "", false),
+        ("v1-by-stranger", "stranger", P256, "", false),
+        (
+            "server-usage",
+            "ca",
+            P256,
+            "extendedKeyUsage=serverAuth",
+            false,
+        ),
+        (
+            "unknown-extension",
+            "ca",
+            P256,
+            "1.2.3.4=critical,ASN1:NULL",
+            false,
+        ),
+    ];
+    for (name, issuer, key, extensions, _) in cases {
+        issue(&folder, name, issuer, key, extensions);
+    }
+    let trusted = ["ca.pem", "pinned.pem", "pinned-self-signed.pem"];
+    let trusted = trusted.map(|name| fs::read(folder.join(name)).expect("a certificate"));
+    fs::write(folder.join("ca.pem"), trusted.concat()).expect("a file");
+    for version in ["--tls-max-version=TLS1.2", "--tls-min-version=TLS1.3"] {
+        let Some(server) = start(subject, &folder, &[CLIENT_AUTH[1], version]) else {
+            return;
+        };
+        for (name, issuer, .., expected) in cases {
+            let served = is_served(&folder, server.port(), &[name, issuer], name);
+            assert_eq!(served, expected, "{name} {version}");
+        }
+        assert!(server.logs(
+            "x509: certificate specifies an incompatible key usage",
+            LIMIT
+        ));
+        assert!(
+            !is_served(&folder, server.port(), &["v1"], "pinned"),
+            "signed with another key"
+        );
+        let put = "--cacert=ca.pem --cert=v1.pem --key=v1.key put k v";
+        stdout(etcdctl(&peers::etcdctl(), &folder, &server.endpoint(), put));
+    }
+    fs::remove_dir_all(folder).expect("the folder exists");
+}

@@ -1,0 +1,186 @@
+//! The command lines of common installations, with their certificates. Only paths and ports differ.
+
+use std::fs;
+use std::os::unix::net::UnixDatagram;
+use std::path::Path;
+
+use kvorum_e2e::cluster::Cluster;
+use kvorum_e2e::peers::Subject;
+use kvorum_e2e::process::Process;
+use kvorum_e2e::server::free_port;
+use kvorum_e2e::{http, on_each_server};
+
+use super::chains::{CA, RSA, issue};
+use super::{LIMIT, command, openssl, strs, words};
+
+on_each_server!(
+    kubeadm_starts_a_member_and_joins_a_learner,
+    systemd_units_start_three_members
+);
+
+const FOR_BOTH_SIDES: &str = "keyUsage=critical,digitalSignature,keyEncipherment\n\
+    extendedKeyUsage=serverAuth,clientAuth\n\
+    basicConstraints=critical,CA:FALSE\n\
+    subjectAltName=DNS:localhost,IP:127.0.0.1,IP:::1";
+
+/// Fills `/etc/kubernetes/pki/etcd`: RSA keys in PKCS 1, certificates named `*.crt`.
+fn create_kubeadm_certificates(folder: &Path) {
+    for (name, extensions) in [
+        ("ca", CA),
+        ("server", FOR_BOTH_SIDES),
+        ("peer", FOR_BOTH_SIDES),
+        ("healthcheck-client", "extendedKeyUsage=clientAuth"),
+    ] {
+        issue(folder, name, "ca", RSA, extensions);
+        openssl(
+            folder,
+            &format!("rsa -traditional -in {name}.key -out {name}.key"),
+        );
+        openssl(folder, &format!("x509 -in {name}.pem -out {name}.crt"));
+    }
+}
+
+/// Starts a member with kubeadm's flags and returns its metrics port. `Cluster` adds name, data directory and the other URLs.
+fn start_like_kubeadm(cluster: &mut Cluster, place: usize) -> u16 {
+    let metrics = free_port();
+    let urls = format!(
+        "--listen-client-urls=https://127.0.0.1:{},{} --listen-metrics-urls=http://127.0.0.1:{metrics}",
+        free_port(),
+        cluster.endpoint(place)
+    );
+    let flags = urls + "
+        --cert-file={}/server.crt --key-file={}/server.key --trusted-ca-file={}/ca.crt --client-cert-auth=true
+        --peer-cert-file={}/peer.crt --peer-key-file={}/peer.key --peer-trusted-ca-file={}/ca.crt
+        --peer-client-cert-auth=true --snapshot-count=10000 --watch-progress-notify-interval=5s
+        --feature-gates=InitialCorruptCheck=true";
+    cluster.add_flags(place, &strs(&words(cluster.folder(), &flags)));
+    cluster.launch(place);
+    for line in [
+        "starting with client TLS",
+        "serving metrics",
+        "now serving peer/client/metrics",
+        "ready to serve client requests",
+        "serving client traffic securely",
+    ] {
+        assert!(cluster.logs(place, line, LIMIT), "{line}");
+    }
+    metrics
+}
+
+fn kubeadm_starts_a_member_and_joins_a_learner(subject: Subject) {
+    let Some(mut cluster) = Cluster::prepare(&[subject], &[]) else {
+        return;
+    };
+    create_kubeadm_certificates(cluster.folder());
+    cluster.secure_peers();
+    let client =
+        "--cacert={}/ca.crt --cert={}/healthcheck-client.crt --key={}/healthcheck-client.key";
+    cluster.secure_clients(words(cluster.folder(), client));
+    let first = start_like_kubeadm(&mut cluster, 0);
+    cluster.put("/registry/k", "v");
+    let learner = cluster.add(subject, true).expect("the binary exists");
+    let second = start_like_kubeadm(&mut cluster, learner);
+    cluster.change(&["member", "promote", &cluster.id(learner)]);
+    for port in [first, second] {
+        for probe in ["/livez", "/readyz", "/health?serializable=true"] {
+            cluster.wait(probe, || {
+                http::get(port, probe)
+                    .ok()
+                    .filter(|page| page.status == 200)
+            });
+        }
+    }
+    assert_eq!(
+        cluster.must_on(learner, &["get", "/registry/k"]),
+        "/registry/k\nv\n"
+    );
+}
+
+/// `ExecStart=` of the unit. Everything else is in its `EnvironmentFile=`.
+const EXEC_START: &str = "
+    --cert-file={}/server.pem --key-file={}/server.key --trusted-ca-file={}/ca.pem
+    --peer-cert-file={}/server.pem --peer-key-file={}/server.key --peer-trusted-ca-file={}/ca.pem
+    --logger=zap";
+
+/// What tutorials for etcd 3.2 add to `ExecStart=`, including their wrong variable for the token.
+const REPEATED_VARIABLES: &str = "
+    --name=${ETCD_NAME} --data-dir=${ETCD_DATA_DIR} --listen-peer-urls=${ETCD_LISTEN_PEER_URLS}
+    --listen-client-urls=${ETCD_LISTEN_CLIENT_URLS},http://127.0.0.1:0
+    --advertise-client-urls=${ETCD_ADVERTISE_CLIENT_URLS}
+    --initial-advertise-peer-urls=${ETCD_INITIAL_ADVERTISE_PEER_URLS} --initial-cluster=${ETCD_INITIAL_CLUSTER}
+    --initial-cluster-token=${ETCD_INITIAL_CLUSTER} --initial-cluster-state=new";
+
+fn systemd_units_start_three_members(subject: Subject) {
+    check_units(subject, EXEC_START);
+}
+
+#[test]
+fn systemd_units_may_repeat_their_variables_as_flags() {
+    check_units(
+        Subject::Kvorum,
+        &format!("{REPEATED_VARIABLES} {EXEC_START}"),
+    );
+}
+
+fn check_units(subject: Subject, exec_start: &str) {
+    let (Some(etcd), Some(mut cluster)) = (subject.etcd(), Cluster::prepare(&[subject; 3], &[]))
+    else {
+        return;
+    };
+    let folder = cluster.folder().to_owned();
+    issue(&folder, "ca", "ca", RSA, CA);
+    issue(&folder, "server", "ca", RSA, FOR_BOTH_SIDES);
+    cluster.secure_peers();
+    cluster.secure_clients(words(
+        &folder,
+        "--cacert={}/ca.pem --cert={}/server.pem --key={}/server.key",
+    ));
+    let units = [0, 1, 2].map(|place| {
+        let (client, peer, list) = (
+            cluster.endpoint(place),
+            cluster.peer_url(place),
+            cluster.list(),
+        );
+        let local = free_port();
+        let environment = format!(
+            "ETCD_NAME=n{place}
+             ETCD_DATA_DIR={{}}/n{place}
+             ETCD_LISTEN_PEER_URLS={peer}
+             ETCD_LISTEN_CLIENT_URLS={client},http://127.0.0.1:{local}
+             ETCD_INITIAL_ADVERTISE_PEER_URLS={peer}
+             ETCD_ADVERTISE_CLIENT_URLS={client}
+             ETCD_INITIAL_CLUSTER={list}
+             ETCD_INITIAL_CLUSTER_TOKEN=etcd-cluster
+             ETCD_INITIAL_CLUSTER_STATE=new
+             NOTIFY_SOCKET={{}}/notify{place}"
+        );
+        let environment = words(&folder, &environment);
+        fs::create_dir(cluster.data_directory(place)).expect("a state directory");
+        let socket = UnixDatagram::bind(folder.join(format!("notify{place}"))).expect("a socket");
+        socket.set_nonblocking(true).expect("a mode");
+        let variables = environment.iter().filter_map(|line| line.split_once('='));
+        let expanded = variables
+            .clone()
+            .fold(exec_start.to_owned(), |line, (name, value)| {
+                line.replace(&format!("${{{name}}}"), value)
+            });
+        let mut unit = command(&etcd, &folder, &expanded);
+        unit.env_clear().envs(variables);
+        (Process::spawn(&mut unit), socket)
+    });
+    for (place, (process, socket)) in units.iter().enumerate() {
+        let notified = process.wait_for("successfully notified init daemon", 0, LIMIT);
+        assert!(notified.is_some(), "{}", process.lines().join("\n"));
+        let mut message = [0; 64];
+        let length = socket.recv(&mut message).expect("a notification");
+        assert_eq!(message[..length].trim_ascii_end(), b"READY=1");
+        cluster.must_on(place, &["put", "k", "v"]);
+    }
+    assert_eq!(
+        cluster
+            .must_on(0, &["member", "list"])
+            .matches(", started,")
+            .count(),
+        3
+    );
+}

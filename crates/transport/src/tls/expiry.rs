@@ -1,0 +1,64 @@
+//! Expiry dates of the configured certificates.
+
+use std::path::{Path, PathBuf};
+
+use kvorum_client::trust;
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::pki_types::CertificateDer;
+use x509_parser::prelude::{FromDer as _, X509Certificate};
+
+use super::reload::Reloadable;
+use super::{PairFiles, TlsOptions, pair};
+
+/// A certificate chain or CA bundle. As for handshakes, a new certificate counts only once its key is in place.
+#[derive(Debug)]
+pub struct CertificateFile {
+    path: PathBuf,
+    not_after: Reloadable<Option<i64>>,
+}
+
+impl CertificateFile {
+    /// Opens the usable certificate files of `options`.
+    #[must_use]
+    pub fn open_all(options: &TlsOptions) -> Vec<Self> {
+        let pairs = options.pair.iter().chain(&options.client_pair).cloned();
+        let bundle = options.ca_file.clone().and_then(Self::open_bundle);
+        pairs.filter_map(Self::open_pair).chain(bundle).collect()
+    }
+
+    /// The path as it was configured.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns the Unix time, in seconds, at which the first of the file's certificates expires.
+    pub fn not_after(&self) -> Option<i64> {
+        *self.not_after.get()
+    }
+
+    fn open_pair(files: PairFiles) -> Option<Self> {
+        let (path, key) = (files.cert.clone(), files.key.clone());
+        let load = move || {
+            Ok(earliest_expiry(
+                &pair::read(&files, &default_provider())?.cert,
+            ))
+        };
+        let not_after = Reloadable::new(vec![path.clone(), key], load).ok()?;
+        Some(Self { path, not_after })
+    }
+
+    fn open_bundle(file: PathBuf) -> Option<Self> {
+        let path = file.clone();
+        let load = move || Ok(earliest_expiry(&trust::certificates(&file)?));
+        let not_after = Reloadable::new(vec![path.clone()], load).ok()?;
+        Some(Self { path, not_after })
+    }
+}
+
+fn earliest_expiry(certificates: &[CertificateDer<'_>]) -> Option<i64> {
+    certificates
+        .iter()
+        .filter_map(|der| X509Certificate::from_der(der).ok())
+        .map(|(_, certificate)| certificate.validity().not_after.timestamp())
+        .min()
+}

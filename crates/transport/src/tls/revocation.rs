@@ -1,0 +1,115 @@
+//! Certificate revocation lists (CRLs). As in etcd, only serial numbers are compared.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::task::Context;
+use std::time::Duration;
+use std::{fs, io};
+
+use rustls::pki_types::CertificateRevocationListDer;
+use rustls::pki_types::pem::PemObject as _;
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
+use tracing::warn;
+
+use super::TlsError;
+use super::certificate::{self, Serial};
+use super::pair::open_error;
+use super::reload::Reloadable;
+
+/// How often an open connection compares its client's certificates with the list.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The serial numbers in a CRL file, reloaded when it changes.
+#[derive(Clone, Debug)]
+pub(super) struct RevocationList(Arc<Reloadable<BTreeSet<Serial>>>);
+
+/// Ends a connection whose certificate is revoked after the handshake. gRPC clients stay connected for months.
+pub(crate) struct RevocationCheck {
+    list: RevocationList,
+    serials: Vec<Serial>,
+    address: String,
+    timer: Interval,
+    is_revoked: bool,
+}
+
+impl RevocationList {
+    /// Reads one list in DER, or several in PEM.
+    ///
+    /// # Errors
+    /// The file cannot be read or is malformed.
+    pub(super) fn open(file: &Path) -> Result<Self, TlsError> {
+        let file = file.to_owned();
+        let serials = Reloadable::new(vec![file.clone()], move || {
+            let bytes = fs::read(&file).map_err(|error| open_error(&file, &error))?;
+            parse(&bytes).ok_or_else(|| TlsError::Content {
+                path: file.clone(),
+                reason: "x509: malformed crl".to_owned(),
+            })
+        })?;
+        Ok(Self(Arc::new(serials)))
+    }
+
+    /// Checks the certificates of a new connection from `address`.
+    ///
+    /// # Errors
+    /// etcd's text for a revoked certificate.
+    pub(super) fn admit(
+        &self,
+        serials: Vec<Serial>,
+        address: &str,
+    ) -> Result<RevocationCheck, String> {
+        self.check(&serials)?;
+        let mut timer = interval_at(Instant::now() + RECHECK_INTERVAL, RECHECK_INTERVAL);
+        timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        Ok(RevocationCheck {
+            list: self.clone(),
+            serials,
+            address: address.to_owned(),
+            timer,
+            is_revoked: false,
+        })
+    }
+
+    fn check(&self, serials: &[Serial]) -> Result<(), String> {
+        let revoked = self.0.get();
+        let Some(serial) = serials.iter().find(|serial| revoked.contains(*serial)) else {
+            return Ok(());
+        };
+        let hex: String = serial.iter().map(|byte| format!("{byte:02x}")).collect();
+        Err(format!("transport: certificate serial {hex} revoked"))
+    }
+}
+
+impl RevocationCheck {
+    /// Repeats the check if it is due, and has the task woken for the next one.
+    ///
+    /// # Errors
+    /// A certificate is revoked.
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        while !self.is_revoked {
+            if self.timer.poll_tick(cx).is_pending() {
+                return Ok(());
+            }
+            if let Err(error) = self.list.check(&self.serials) {
+                warn!(
+                    "remote-addr" = self.address,
+                    error, "closing connection with a revoked certificate"
+                );
+                self.is_revoked = true;
+            }
+        }
+        Err(io::ErrorKind::ConnectionAborted.into())
+    }
+}
+
+fn parse(bytes: &[u8]) -> Option<BTreeSet<Serial>> {
+    certificate::revoked(bytes).or_else(|| {
+        let mut all: Option<BTreeSet<Serial>> = None;
+        for list in CertificateRevocationListDer::pem_slice_iter(bytes) {
+            all.get_or_insert_default()
+                .extend(certificate::revoked(&list.ok()?)?);
+        }
+        all
+    })
+}
