@@ -142,7 +142,7 @@ pub fn free_bytes_min(total_bytes: u64) -> u64 {
     "no room for the state: {free_bytes} bytes of the disk are free, of which {kept_bytes} are for the log and for what makes room; \
      enlarge the disk or give the member another one"
 )]
-pub struct NoRoom {
+pub struct NoSpace {
     /// What is free.
     pub free_bytes: u64,
     /// What stays free.
@@ -154,12 +154,12 @@ pub struct NoRoom {
 ///
 /// # Errors
 ///
-/// [`NoRoom`].
-pub fn room(disk: vfs::DiskSpace, bytes: u64) -> Result<(), NoRoom> {
+/// [`NoSpace`].
+pub fn room(disk: vfs::DiskSpace, bytes: u64) -> Result<(), NoSpace> {
     let kept_bytes = free_bytes_min(disk.total_bytes);
     let free_bytes = disk.free_bytes;
     if free_bytes.saturating_sub(bytes) < kept_bytes {
-        return Err(NoRoom {
+        return Err(NoSpace {
             free_bytes,
             kept_bytes,
         });

@@ -66,7 +66,7 @@ pub(super) enum Command {
         then: LeaseWaiter,
     },
     /// Look at the machines.
-    Inspect(Look),
+    Inspect(InspectFn),
     /// Return freed space.
     Defragment(Box<dyn FnOnce() + Send>),
     /// The disk has done a job.
@@ -82,7 +82,7 @@ pub(super) enum Command {
 }
 
 /// Looks at the machines between two of their steps.
-pub(super) type Look = Box<dyn FnOnce(&Core, Status) + Send>;
+pub(super) type InspectFn = Box<dyn FnOnce(&Core, Status) + Send>;
 
 /// Makes a question about a lease.
 pub(crate) type LeaseQuestion = fn(lease::Token, LeaseId) -> core::Input;

@@ -21,7 +21,7 @@ use tokio::sync::mpsc;
 use tracing::{error, info, warn};
 
 use super::Member;
-use crate::peer::{NotTaken, Piece, TakeSnapshot};
+use crate::peer::{Piece, SnapshotRejection, TakeSnapshot};
 use kvorum_logging::with_causes;
 
 /// Takes snapshots in.
@@ -50,7 +50,7 @@ impl TakeSnapshot for Receiver {
         &self.directory
     }
 
-    fn take(&self, file: &Path, message: Box<raftpb::Message>) -> Result<bool, NotTaken> {
+    fn take(&self, file: &Path, message: Box<raftpb::Message>) -> Result<bool, SnapshotRejection> {
         let file = File::open(file).map_err(|error| error.to_string())?;
         let (file, named) = (Received(file), entry_of(&message));
         let state = checkpoint::take_in(
@@ -71,7 +71,7 @@ impl TakeSnapshot for Receiver {
         &self,
         mut pieces: mpsc::Receiver<Piece>,
         message: Box<raftpb::Message>,
-    ) -> Result<bool, NotTaken> {
+    ) -> Result<bool, SnapshotRejection> {
         let receiving = Receiving::begin(&self.executor, entry_of(&message));
         let Some(mut receiving) = receiving.map_err(|error| self.refused(&error))? else {
             // What is not needed is read, or the sender would not hear the answer.
@@ -100,7 +100,11 @@ impl TakeSnapshot for Receiver {
 
 impl Receiver {
     /// Makes a state durable and gives it to the machines. False when it is not needed any more.
-    fn install(&self, mut state: Apply, message: Box<raftpb::Message>) -> Result<bool, NotTaken> {
+    fn install(
+        &self,
+        mut state: Apply,
+        message: Box<raftpb::Message>,
+    ) -> Result<bool, SnapshotRejection> {
         let started = Instant::now();
         let received = checkpoint::receive(&self.executor, &mut state);
         if !received.map_err(|error| self.refused(&error))? {
@@ -118,17 +122,17 @@ impl Receiver {
     }
 
     /// Why a snapshot was not taken; the member ends when it is for its own disk.
-    fn refused(&self, error: &checkpoint::ReceiveError) -> NotTaken {
+    fn refused(&self, error: &checkpoint::ReceiveError) -> SnapshotRejection {
         let text = with_causes(error);
         if error.is_no_room() {
-            return NotTaken::NoRoom(text);
+            return SnapshotRejection::NoSpace(text);
         }
         if error.is_of_own_disk() {
             // What the disk holds is not known any more.
             error!(error = text, "a snapshot could not be written");
             self.member.disk_failed(text.clone());
         }
-        NotTaken::Refused(text)
+        SnapshotRejection::Refused(text)
     }
 }
 

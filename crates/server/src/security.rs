@@ -10,7 +10,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use kvorum_config::{Config, Tls, Url, cipher_suites, weak_cipher_suites};
-use kvorum_transport::{Allowed, PairFiles, Side, TlsError, TlsOptions, Versions};
+use kvorum_transport::{Allowed, PairFiles, Side, TlsError, TlsOptions, TlsVersions};
 use tracing::{info, warn};
 
 pub(crate) use clients::ClientSecurity;
@@ -50,9 +50,9 @@ fn given(tls: &Tls) -> TlsOptions {
 fn with_protocols(config: &Config, options: TlsOptions) -> anyhow::Result<TlsOptions> {
     Ok(TlsOptions {
         versions: match (&*config.tls_min_version, &*config.tls_max_version) {
-            ("TLS1.3", _) => Versions::Tls13,
-            (_, "TLS1.2") => Versions::Tls12,
-            _ => Versions::All,
+            ("TLS1.3", _) => TlsVersions::Tls13,
+            (_, "TLS1.2") => TlsVersions::Tls12,
+            _ => TlsVersions::All,
         },
         cipher_suites: cipher_suites(&config.cipher_suites).map_err(anyhow::Error::msg)?,
         ..options

@@ -90,6 +90,6 @@ pub use stream::{
     StreamOutput, StreamSink,
 };
 pub use tls::{
-    Allowed, CertificateFile, PairFiles, TlsClient, TlsError, TlsOptions, TlsServer, Versions,
+    Allowed, CertificateFile, PairFiles, TlsClient, TlsError, TlsOptions, TlsServer, TlsVersions,
 };
 pub use turn::Turn;

@@ -16,11 +16,11 @@ const BACKLOG: u32 = 4096;
 
 /// A bound socket. Connections wait in its backlog until a [`Server`](super::Server) accepts them.
 pub struct Listener {
-    bound: Bound,
+    bound: ListeningSocket,
     pub(super) config: ListenerConfig,
 }
 
-enum Bound {
+enum ListeningSocket {
     Tcp(TcpListener),
     Unix(UnixListener, SocketFile),
 }
@@ -45,11 +45,11 @@ impl Listener {
             Address::Tcp(address) => {
                 let listener = bind_tcp(address, config.reuse_port)?;
                 end_with_host(&listener, config.side)?;
-                Bound::Tcp(listener)
+                ListeningSocket::Tcp(listener)
             }
             Address::Unix(path) => {
                 remove_stale(path)?;
-                Bound::Unix(UnixListener::bind(path)?, SocketFile(path.clone()))
+                ListeningSocket::Unix(UnixListener::bind(path)?, SocketFile(path.clone()))
             }
         };
         Ok(Self { bound, config })
@@ -77,24 +77,24 @@ impl Listener {
     #[must_use]
     pub fn local_address(&self) -> Address {
         match &self.bound {
-            Bound::Tcp(listener) => match listener.local_addr() {
+            ListeningSocket::Tcp(listener) => match listener.local_addr() {
                 Ok(address) => Address::Tcp(address.to_string()),
                 Err(_) => self.config.address.clone(),
             },
-            Bound::Unix(_, file) => Address::Unix(file.0.clone()),
+            ListeningSocket::Unix(_, file) => Address::Unix(file.0.clone()),
         }
     }
 
     /// Waits for a connection; returns it with the address of the client.
     pub(super) async fn accept(&self) -> io::Result<(Socket, String)> {
         match &self.bound {
-            Bound::Tcp(listener) => {
+            ListeningSocket::Tcp(listener) => {
                 let (stream, address) = listener.accept().await?;
                 // Answers leave in one write per turn; waiting for more would only delay them.
                 stream.set_nodelay(true)?;
                 Ok((Socket::Tcp(stream), address.to_string()))
             }
-            Bound::Unix(listener, _) => {
+            ListeningSocket::Unix(listener, _) => {
                 let (stream, _) = listener.accept().await?;
                 Ok((Socket::Unix(stream), "@".to_owned()))
             }

@@ -14,7 +14,7 @@ use super::seal::seal;
 use super::stream::StreamError;
 use crate::apply::{self, Apply, Local};
 use crate::backend::import::{Changes, ImportError, Imported};
-use crate::disk_space::{self, NoRoom};
+use crate::disk_space::{self, NoSpace};
 
 /// Segments of a received state have numbers from its index times this on. The own ones stay below:
 /// there are fewer segments than entries, and the index is ahead of the own log.
@@ -48,7 +48,7 @@ pub enum ReceiveError {
     Stream(#[from] StreamError),
     /// There is no room for it. Nothing of it is used, and what was written is gone again.
     #[error(transparent)]
-    Room(#[from] NoRoom),
+    NoSpace(#[from] NoSpace),
 }
 
 impl ReceiveError {
@@ -62,7 +62,7 @@ impl ReceiveError {
     #[must_use]
     pub fn is_no_room(&self) -> bool {
         match self {
-            ReceiveError::Room(_) => true,
+            ReceiveError::NoSpace(_) => true,
             ReceiveError::Stream(StreamError::Write(error)) => error.is_full_disk(),
             _ => false,
         }

@@ -12,10 +12,10 @@ use raft::eraftpb::{self, ConfState, HardState};
 use raft::{RawNode, StateRole};
 
 use super::bootstrap::{self, InitialMember, RestoreError};
+use super::fast_election::FastElection;
 use super::first_start::FirstStart;
 use super::flow::Flow;
 use super::gates::Gates;
-use super::hurry::Hurry;
 use super::memory::MemoryLog;
 use super::reads::Reads;
 use super::{
@@ -49,7 +49,7 @@ pub struct Consensus {
     checkpointed: Option<walpb::Snapshot>,
     /// Where the configuration was last taken from a snapshot: older changes are in it.
     configured: LogIndex,
-    hurry: Option<Hurry>,
+    fast_election: Option<FastElection>,
     /// What was committed before this start.
     replay_end: LogIndex,
     /// The first write of a new cluster, or of one that goes on with this member alone; nothing else
@@ -222,7 +222,7 @@ impl Consensus {
             installing: VecDeque::new(),
             checkpointed: None,
             configured: LogIndex(trimmed.0),
-            hurry: None,
+            fast_election: None,
             leadership: Leadership::default(),
             replay_end: commit,
             birth: None,

@@ -31,7 +31,7 @@
 //! # When a leader goes
 //!
 //! Its closed connections ([`Input::Closed`]) make the others forget it and ask for pre-votes in
-//! turn (the module `hurry`), so a new one is there before a time-out has passed. A leader without a
+//! turn (the module `fast_election`), so a new one is there before a time-out has passed. A leader without a
 //! quorum steps down by itself.
 //!
 //! # Invariants
@@ -44,10 +44,10 @@
 mod bootstrap;
 mod convert;
 mod driver;
+mod fast_election;
 mod first_start;
 mod flow;
 mod gates;
-mod hurry;
 mod memory;
 mod reads;
 mod report;

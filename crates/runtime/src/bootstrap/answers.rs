@@ -17,11 +17,11 @@ use kvorum_config::{Url, resolve};
 const REST_LIMIT: Duration = Duration::from_millis(100);
 
 /// A cluster and its members as one of them knows them.
-pub(super) type Answer = (ClusterId, Vec<Member>);
+pub(super) type PeerAnswer = (ClusterId, Vec<Member>);
 
 /// The answers of members as they come in. All are asked at once, so that a silent one delays no other.
 pub(super) struct Answers {
-    asked: JoinSet<Result<Answer, (String, io::Error)>>,
+    asked: JoinSet<Result<PeerAnswer, (String, io::Error)>>,
     end: Option<Instant>,
 }
 
@@ -49,7 +49,7 @@ impl Answers {
     }
 
     /// The next one; `None` when nobody is left who might answer in time.
-    pub(super) async fn next(&mut self) -> Option<Answer> {
+    pub(super) async fn next(&mut self) -> Option<PeerAnswer> {
         loop {
             let next = self.asked.join_next();
             let next = match self.end {

@@ -60,7 +60,7 @@ use intake::Intake;
 use link::Link;
 
 pub use contact::{Dialer, MIN_CLUSTER_VERSION};
-pub(crate) use snapshot::{NotTaken, Piece, TakeSnapshot};
+pub(crate) use snapshot::{Piece, SnapshotRejection, TakeSnapshot};
 
 /// What this side of all links is.
 pub(crate) struct Local {

@@ -1,7 +1,7 @@
-//! The state of a member on its way to a follower that fell behind: one request, whose body is the length of the
-//! message (8 bytes, big-endian), the message, and then the state.
+//! A snapshot for a follower that fell behind: one request, whose body is the length of the
+//! message (8 bytes, big-endian), the message, and then the snapshot.
 //!
-//! The state has one of two forms ([`Form`]): etcd's database file, which every member takes, and the files of the state
+//! The snapshot has one of two forms ([`Form`]): etcd's database file, which every member takes, and the files of the snapshot
 //! as they are, which a member of ours takes faster. The sender asks before each transfer: who sits behind an address
 //! may have changed. An official member does not know the question and gets the database file.
 //!
@@ -23,15 +23,15 @@ use bytes::Bytes;
 use kvorum_proto::raftpb;
 use tokio::sync::{mpsc, oneshot};
 
-/// Where the files of a state are sent to, and where a member says in which form it takes them.
+/// Where the files of a snapshot are sent to, and where a member says in which form it takes them.
 pub(super) const FILES_PATH: &str = "/kvorum/snapshot";
 
 /// Longest silence within a transfer: of a sender that has more to send, and of a receiver that has more to take.
 /// Source: etcd v3.7.1 `server/etcdserver/api/rafthttp/peer.go`, `ConnReadTimeout` and `ConnWriteTimeout`.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// The answer of a member whose disk has no room for the state ("Insufficient Storage"; Go clients take it as any failure).
-const NO_ROOM_STATUS: u16 = 507;
+/// The answer of a member whose disk has no space for the snapshot ("Insufficient Storage"; Go clients take it as any failure).
+const NO_SPACE_STATUS: u16 = 507;
 
 pub(super) use receiving::receive;
 pub(super) use sending::{forms, send};
@@ -39,12 +39,12 @@ pub(super) use sending::{forms, send};
 /// Chunks that may wait between the producing and the consuming thread.
 const PIECES_AHEAD: usize = 8;
 
-/// What the state is sent as.
+/// What the snapshot is sent as.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Form {
     /// etcd's database file.
     Database,
-    /// The files of the state; see `checkpoint::stream`.
+    /// The files of the snapshot; see `checkpoint::stream`.
     Files,
 }
 
@@ -69,26 +69,26 @@ pub(crate) type Piece = Option<Bytes>;
 
 /// Why what was received did not become the state of the member.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum NotTaken {
-    /// The disk has no room for it.
-    NoRoom(String),
+pub(crate) enum SnapshotRejection {
+    /// The disk has no space for it.
+    NoSpace(String),
     /// Anything else.
     Refused(String),
 }
 
-impl NotTaken {
+impl SnapshotRejection {
     /// Status and text for the sender.
     fn answer(&self) -> (u16, &str) {
         match self {
-            NotTaken::NoRoom(text) => (NO_ROOM_STATUS, text),
-            NotTaken::Refused(text) => (500, text),
+            SnapshotRejection::NoSpace(text) => (NO_SPACE_STATUS, text),
+            SnapshotRejection::Refused(text) => (500, text),
         }
     }
 }
 
-impl From<String> for NotTaken {
+impl From<String> for SnapshotRejection {
     fn from(text: String) -> Self {
-        NotTaken::Refused(text)
+        SnapshotRejection::Refused(text)
     }
 }
 
@@ -101,18 +101,18 @@ pub(crate) trait TakeSnapshot: Send + Sync + 'static {
     /// not needed any more.
     ///
     /// # Errors
-    /// The file is damaged, or is not the state that the message names, or there is no room for it.
-    fn take(&self, file: &Path, message: Box<raftpb::Message>) -> Result<bool, NotTaken>;
+    /// The file is damaged, or is not the snapshot that the message names, or there is no space for it.
+    fn take(&self, file: &Path, message: Box<raftpb::Message>) -> Result<bool, SnapshotRejection>;
 
     /// The same with a stream of files, written down as they come.
     ///
     /// # Errors
-    /// It was given up, is damaged, is not the state that the message names, or there is no room for it.
+    /// It was given up, is damaged, is not the snapshot that the message names, or there is no space for it.
     fn take_files(
         &self,
         pieces: mpsc::Receiver<Piece>,
         message: Box<raftpb::Message>,
-    ) -> Result<bool, NotTaken>;
+    ) -> Result<bool, SnapshotRejection>;
 }
 
 /// Runs work that takes long on a thread of its own, of the priority of who asks.

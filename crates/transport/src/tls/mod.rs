@@ -27,7 +27,7 @@ use std::time::Duration;
 pub use client::TlsClient;
 pub use expiry::CertificateFile;
 pub use names::Allowed;
-pub use protocols::Versions;
+pub use protocols::TlsVersions;
 pub use server::TlsServer;
 
 pub(super) use revocation::RevocationCheck;
@@ -56,7 +56,7 @@ pub struct TlsOptions {
     /// Any certificate of those who are called is taken, as for one of a member's own making.
     pub trusts_anybody: bool,
     /// Which versions are spoken.
-    pub versions: Versions,
+    pub versions: TlsVersions,
     /// Numbers of the cipher suites up to TLS 1.2 (RFC 8446, appendix B.4); empty for all that are safe.
     pub cipher_suites: Vec<u16>,
     /// Name that the certificates of those who are called must bear; without it the host that is dialed.

@@ -10,7 +10,7 @@ use super::TlsOptions;
 
 /// Which versions are spoken.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Versions {
+pub enum TlsVersions {
     /// TLS 1.2 and 1.3.
     #[default]
     All,
@@ -20,7 +20,7 @@ pub enum Versions {
     Tls13,
 }
 
-impl Versions {
+impl TlsVersions {
     fn list(self) -> &'static [&'static SupportedProtocolVersion] {
         static ALL: [&SupportedProtocolVersion; 2] = [&TLS13, &TLS12];
         match self {

@@ -8,8 +8,8 @@ use prost::Message as _;
 use raft::eraftpb::{self, MessageType};
 use raft::{SnapshotStatus, StateRole};
 
+use super::super::fast_election::FastElection;
 use super::super::first_start::Verdict;
-use super::super::hurry::Hurry;
 use super::super::{
     CATCH_UP_BYTES_ALONE, FORWARDED_PENDING_APPLY_ENTRIES_MAX, HELD_BYTES_MAX, HELD_PROPOSALS_MAX,
     History, Output, PENDING_APPLY_ENTRIES_MAX, PeerRecord, Proposal, Refusal, SnapshotNumber,
@@ -23,7 +23,7 @@ impl Consensus {
         if self.birth.is_none() && self.may_campaign() {
             self.node.tick();
         }
-        self.hurry_on();
+        self.advance_fast_election();
         let oldest = self.now.saturating_sub(self.config.request_timeout_ticks);
         for token in self.reads.tick(self.now, oldest) {
             self.outputs.push_back(Output::ReadRefused {
@@ -470,18 +470,21 @@ impl Consensus {
         let mut voters: Vec<u64> = raft.prs().conf().to_conf_state().voters;
         voters.sort_unstable();
         let term = Term(raft.term);
-        self.hurry = Hurry::new(self.now, term, self.config.member, peer, &voters);
-        self.hurry_on();
+        self.fast_election = FastElection::new(self.now, term, self.config.member, peer, &voters);
+        self.advance_fast_election();
     }
 
     /// Asks for pre-votes while it is this member's turn and there is still no leader.
-    fn hurry_on(&mut self) {
-        let Some(hurry) = self.hurry else { return };
+    fn advance_fast_election(&mut self) {
+        let Some(fast_election) = self.fast_election else {
+            return;
+        };
         let raft = &self.node.raft;
-        let is_needless = raft.leader_id != raft::INVALID_ID || Term(raft.term) != hurry.term;
-        if is_needless || hurry.is_over(self.now) {
-            self.hurry = None;
-        } else if hurry.is_turn(self.now) {
+        let is_needless =
+            raft.leader_id != raft::INVALID_ID || Term(raft.term) != fast_election.term;
+        if is_needless || fast_election.is_over(self.now) {
+            self.fast_election = None;
+        } else if fast_election.is_turn(self.now) {
             self.campaign();
         }
     }

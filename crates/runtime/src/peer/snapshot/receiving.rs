@@ -1,4 +1,4 @@
-//! Taking in the state that a leader sends.
+//! Taking in the snapshot that a leader sends.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -26,9 +26,9 @@ use kvorum_metrics::Metrics;
 use kvorum_transport::answers;
 use kvorum_transport::{HttpBody, HttpRequest, HttpResponse};
 
-use super::{Form, NotTaken, PIECES_AHEAD, Piece, SILENCE_MAX, TakeSnapshot, on_thread};
+use super::{Form, PIECES_AHEAD, Piece, SILENCE_MAX, SnapshotRejection, TakeSnapshot, on_thread};
 
-/// Longest message before a state, in bytes.
+/// Longest message before a snapshot, in bytes.
 /// Source: etcd v3.7.1 `server/etcdserver/api/rafthttp/http.go`, `snapshotLimitByte`, as its server answers.
 const HEAD_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
@@ -143,7 +143,7 @@ impl Drop for Counted {
     }
 }
 
-/// Reads length and message, and what of the state came with them.
+/// Reads length and message, and what of the snapshot came with them.
 async fn head(body: &mut HttpBody) -> Result<(Box<raftpb::Message>, BytesMut), String> {
     let mut buffer = BytesMut::new();
     let mut wanted = size_of::<u64>();
@@ -179,14 +179,14 @@ async fn piece(body: &mut HttpBody) -> Result<Option<Bytes>, String> {
     piece.map_err(|error| error.to_string())
 }
 
-/// Writes the state to a file and hands it on.
+/// Writes the snapshot to a file and hands it on.
 async fn take(
     claim: Claim,
     taker: Arc<dyn TakeSnapshot>,
     message: Box<raftpb::Message>,
     first: BytesMut,
     body: HttpBody,
-) -> Result<bool, NotTaken> {
+) -> Result<bool, SnapshotRejection> {
     let path = taker.directory().join(RECEIVING_NAME);
     let file = Cleaned(path.clone());
     tokio::select! {
@@ -206,14 +206,14 @@ async fn take(
     taken.await.map_err(|error| error.to_string())?
 }
 
-/// Hands the files of a state on as they arrive.
+/// Hands the files of a snapshot on as they arrive.
 async fn take_files(
     claim: Claim,
     taker: Arc<dyn TakeSnapshot>,
     message: Box<raftpb::Message>,
     first: BytesMut,
     body: HttpBody,
-) -> Result<bool, NotTaken> {
+) -> Result<bool, SnapshotRejection> {
     let (pieces, arriving) = mpsc::channel(PIECES_AHEAD);
     let taken = on_thread("receive", move || {
         lower_priority();
@@ -243,7 +243,7 @@ async fn feed(
     pieces: &mpsc::Sender<Piece>,
     first: BytesMut,
     mut body: HttpBody,
-) -> Result<(), NotTaken> {
+) -> Result<(), SnapshotRejection> {
     let mut next = Some(first.freeze());
     while let Some(bytes) = next {
         if pieces.send(Some(bytes)).await.is_err() {
@@ -255,7 +255,7 @@ async fn feed(
 }
 
 /// Writes what arrives to a file.
-async fn save(path: &Path, first: BytesMut, mut body: HttpBody) -> Result<(), NotTaken> {
+async fn save(path: &Path, first: BytesMut, mut body: HttpBody) -> Result<(), SnapshotRejection> {
     let text = |error: io::Error| error.to_string();
     let directory = path.parent().unwrap_or(path);
     let mut file = File::create(path).map_err(text)?;
@@ -263,7 +263,7 @@ async fn save(path: &Path, first: BytesMut, mut body: HttpBody) -> Result<(), No
     while let Some(piece) = piece(&mut body).await? {
         let disk = OsVfs::default().space(directory).map_err(text)?;
         disk_space::room(disk, piece.len() as u64)
-            .map_err(|error| NotTaken::NoRoom(error.to_string()))?;
+            .map_err(|error| SnapshotRejection::NoSpace(error.to_string()))?;
         // Page-cache writes of small pieces: the sender is paced.
         file.write_all(&piece).map_err(text)?;
     }
@@ -297,9 +297,9 @@ mod tests {
         let all = || ["inflights_total", "success", "failures"].map(told);
         let counted = begin();
         assert_eq!(all(), [1, 0, 0]);
-        assert!(counted.end(Ok::<_, NotTaken>(true)).is_ok());
+        assert!(counted.end(Ok::<_, SnapshotRejection>(true)).is_ok());
         assert_eq!(all(), [0, 1, 0]);
-        let refused = NotTaken::Refused("given up".to_owned());
+        let refused = SnapshotRejection::Refused("given up".to_owned());
         assert!(begin().end(Err::<bool, _>(refused)).is_err());
         assert_eq!(all(), [0, 1, 1]);
         // Whoever called for it is gone.

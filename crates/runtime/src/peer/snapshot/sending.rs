@@ -1,4 +1,4 @@
-//! Sending the state to a follower that fell behind.
+//! Sending the snapshot to a follower that fell behind.
 
 use std::io::{self};
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::lower_priority;
 use kvorum_transport::answers;
 use kvorum_transport::{AnswerBody, BodyPieces, HttpResponse, OutgoingRequest};
 
-use super::{FILES_PATH, Form, NO_ROOM_STATUS, PIECES_AHEAD, SILENCE_MAX, on_thread};
+use super::{FILES_PATH, Form, NO_SPACE_STATUS, PIECES_AHEAD, SILENCE_MAX, on_thread};
 
 /// Bytes of a piece.
 const PIECE_BYTES: usize = 64 * 1024;
@@ -82,7 +82,7 @@ pub(in crate::peer) fn send(
     link: &Arc<Link>,
     number: SnapshotNumber,
     message: Box<raftpb::Message>,
-    state: Backend,
+    snapshot: Backend,
 ) {
     let started = Instant::now();
     let label = link.id.to_string();
@@ -93,7 +93,7 @@ pub(in crate::peer) fn send(
     let send = move || {
         lower_priority();
         let runtime = Builder::new_current_thread().enable_all().build();
-        let sent = runtime.and_then(|runtime| runtime.block_on(post(&own, *message, state)));
+        let sent = runtime.and_then(|runtime| runtime.block_on(post(&own, *message, snapshot)));
         tell(&own, number, sent, started);
     };
     if let Err(error) = on_thread("snapshot-send", send) {
@@ -135,13 +135,13 @@ fn tell(link: &Link, number: SnapshotNumber, sent: io::Result<(Form, u64)>, star
 async fn post(
     link: &Link,
     mut message: raftpb::Message,
-    mut state: Backend,
+    mut snapshot: Backend,
 ) -> io::Result<(Form, u64)> {
     let form = form_for(link).await?;
     if form == Form::Database {
         // An official member may be of an older release than ours.
-        state = state.written_for_cluster();
-        message.snapshot = Some(state.raft_snapshot());
+        snapshot = snapshot.written_for_cluster();
+        message.snapshot = Some(snapshot.raft_snapshot());
     }
     let mut head = BytesMut::new();
     head.put_u64(message.encoded_len() as u64);
@@ -149,17 +149,17 @@ async fn post(
     let (pieces, mut rest) = mpsc::channel(PIECES_AHEAD);
     let throttle = Throttle::new(link.local().latency.clone());
     let encoded = on_thread("snapshot", move || {
-        let out = Out {
+        let out = ChunkSink {
             pieces,
             throttle,
             sent: 0,
         };
         match form {
-            Form::Database => encode_database(&state, head.freeze(), out),
-            Form::Files => encode_files(&state, head.freeze(), out),
+            Form::Database => encode_database(&snapshot, head.freeze(), out),
+            Form::Files => encode_files(&snapshot, head.freeze(), out),
         }
     })?;
-    // None when the state cannot be read: that is told in the end, and the peer refuses what is cut short.
+    // None when the snapshot cannot be read: that is told in the end, and the peer refuses what is cut short.
     let first = rest.recv().await;
     let mut connection = link.dial().await?;
     let (taken, progress) = watch::channel(false);
@@ -182,7 +182,7 @@ async fn post(
         answer = answered => answer?,
         () = silence(progress) => return Err(io::ErrorKind::TimedOut.into()),
     };
-    if status == NO_ROOM_STATUS {
+    if status == NO_SPACE_STATUS {
         let text = String::from_utf8_lossy(&text);
         return Err(io::Error::new(io::ErrorKind::StorageFull, text.trim()));
     }
@@ -192,7 +192,7 @@ async fn post(
     Ok((form, bytes))
 }
 
-/// Asks the peer in which form it takes a state.
+/// Asks the peer in which form it takes a snapshot.
 async fn form_for(link: &Link) -> io::Result<Form> {
     let asked = async {
         let mut connection = link.dial().await?;
@@ -228,15 +228,15 @@ pub(in crate::peer) fn forms(links: &Links) -> HttpResponse {
     of_cluster(links.local().identity, answers::ok("text/plain", text))
 }
 
-/// Where an encoded state goes.
-struct Out {
+/// Where an encoded snapshot goes.
+struct ChunkSink {
     pieces: mpsc::Sender<Bytes>,
     throttle: Throttle,
-    /// Bytes of the state so far.
+    /// Bytes of the snapshot so far.
     sent: u64,
 }
 
-impl Out {
+impl ChunkSink {
     /// Passes bytes on, as soon as they may go; false when nobody takes them.
     fn send(&mut self, bytes: Bytes) -> bool {
         self.sent += bytes.len() as u64;
@@ -249,15 +249,15 @@ impl Out {
 }
 
 /// Makes the database file piece by piece behind its head, as the peer takes it; ends early when nobody does.
-fn encode_database(state: &Backend, head: Bytes, mut out: Out) -> io::Result<u64> {
-    let mut sizing = Sizing::new(state);
+fn encode_database(snapshot: &Backend, head: Bytes, mut out: ChunkSink) -> io::Result<u64> {
+    let mut sizing = Sizing::new(snapshot);
     while sizing.step(SIZING_PAIRS).map_err(io::Error::other)? {
         if out.pieces.is_closed() {
             return Ok(0);
         }
     }
     let layout = sizing.finish().map_err(io::Error::other)?;
-    let mut encoding = Encoding::new(state, layout).map_err(io::Error::other)?;
+    let mut encoding = Encoding::new(snapshot, layout).map_err(io::Error::other)?;
     if out.pieces.blocking_send(head).is_err() {
         return Ok(0);
     }
@@ -269,9 +269,9 @@ fn encode_database(state: &Backend, head: Bytes, mut out: Out) -> io::Result<u64
     Ok(out.sent)
 }
 
-/// The same with the files of the state.
-fn encode_files(state: &Backend, head: Bytes, mut out: Out) -> io::Result<u64> {
-    let mut sending = Sending::new(state);
+/// The same with the files of the snapshot.
+fn encode_files(snapshot: &Backend, head: Bytes, mut out: ChunkSink) -> io::Result<u64> {
+    let mut sending = Sending::new(snapshot);
     if out.pieces.blocking_send(head).is_err() {
         return Ok(0);
     }

@@ -1,4 +1,4 @@
-//! The hurried pre-votes after a leader has died.
+//! Early pre-votes after a leader has died.
 //!
 //! A leader that ends, by whatever signal, closes its connections, and every peer sees that within
 //! a round trip. Waiting for the election time-out would waste a second. But if all members asked
@@ -6,7 +6,7 @@
 //! their ids and beginning at a place that the term decides, have two ticks each. A member whose log
 //! is behind loses its turn and the next one wins.
 //!
-//! Only pre-votes are hurried. A leader that lives on, and has merely lost a connection, is not
+//! Only pre-votes are sent early. A leader that lives on, and has merely lost a connection, is not
 //! disturbed: the others still hear of it and do not answer.
 
 use kvorum_proto::ids::{MemberId, Term};
@@ -20,7 +20,7 @@ const ROUNDS: u64 = 3;
 
 /// One member's turns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Hurry {
+pub(super) struct FastElection {
     /// The term whose leader is gone.
     pub(super) term: Term,
     began: u64,
@@ -28,7 +28,7 @@ pub(super) struct Hurry {
     voters: u64,
 }
 
-impl Hurry {
+impl FastElection {
     /// The turns of `member` among `voters` (ascending) from tick `now` on; none for who has no
     /// vote.
     pub(super) fn new(
@@ -41,7 +41,7 @@ impl Hurry {
         let left: Vec<u64> = voters.iter().copied().filter(|id| *id != gone.0).collect();
         let place = left.iter().position(|id| *id == member.0)? as u64;
         let voters = left.len() as u64;
-        Some(Hurry {
+        Some(FastElection {
             term,
             began: now,
             rank: (place + term.0) % voters,
@@ -68,10 +68,10 @@ mod tests {
     #[test]
     fn one_member_at_a_time_has_a_turn_and_each_has_three() {
         let voters = [1, 2, 3, 4, 5];
-        let turns = |member| Hurry::new(7, Term(4), MemberId(member), MemberId(3), &voters);
+        let turns = |member| FastElection::new(7, Term(4), MemberId(member), MemberId(3), &voters);
         assert_eq!(turns(3), None, "who is gone");
         assert_eq!(turns(9), None, "who has no vote");
-        let all: Vec<Hurry> = [1, 2, 4, 5].into_iter().filter_map(turns).collect();
+        let all: Vec<FastElection> = [1, 2, 4, 5].into_iter().filter_map(turns).collect();
         for now in 7..7 + 24 {
             let asking = all.iter().filter(|turn| turn.is_turn(now)).count();
             assert_eq!(asking, 1, "tick {now}");
