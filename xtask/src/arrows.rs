@@ -43,6 +43,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "kvorum-metrics",
         ],
     ),
+    ("kvorum-gateway", &["kvorum-transport"]),
     (
         "kvorum-traces",
         &[
@@ -78,6 +79,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "kvorum-metrics",
             "kvorum-config",
             "kvorum-transport",
+            "kvorum-gateway",
             "kvorum-runtime",
         ],
     ),
@@ -93,6 +95,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "kvorum-config",
             "kvorum-transport",
             "kvorum-traces",
+            "kvorum-gateway",
             "kvorum-runtime",
             "kvorum-api",
         ],
@@ -131,6 +134,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "kvorum-storage",
             "kvorum-member",
             "kvorum-transport",
+            "kvorum-gateway",
             "kvorum-runtime",
         ],
     ),

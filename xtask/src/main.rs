@@ -21,7 +21,7 @@ use std::process::ExitCode;
 
 const USAGE: &str = "usage: cargo xtask COMMAND
 
-  codegen [--check]   generate crates/proto from proto/*.proto, or check that it is fresh
+  codegen [--check]   generate code and OpenAPI files from proto/*.proto, or check that they are fresh
   tidy                arrows between crates, file sizes, left-over markers, COMPAT.md rows
   lint                ruff and mypy on the Python code, gofmt and go vet on the Go code
   peers               fetch and build what the end-to-end tests run against, into target/peers

@@ -38,7 +38,7 @@ struct Peer {
     build: fn(&Path) -> Result<()>,
 }
 
-const PEERS: [Peer; 11] = [
+const PEERS: [Peer; 13] = [
     Peer {
         name: "etcd-3.7.1",
         sources: &["go/go.mod", "go/go.sum"],
@@ -102,6 +102,16 @@ const PEERS: [Peer; 11] = [
         name: "client-python-aetcd",
         sources: &["python/aetcd.txt"],
         build: |folder| python_packages(folder, "aetcd.txt"),
+    },
+    Peer {
+        name: "client-python-gateway",
+        sources: &["python/gateway.txt"],
+        build: |folder| python_packages(folder, "gateway.txt"),
+    },
+    Peer {
+        name: "patroni",
+        sources: &["python/patroni.txt"],
+        build: install_patroni,
     },
     Peer {
         name: "client-python-etcd3",
@@ -351,6 +361,32 @@ pub(crate) fn python_packages(folder: &Path, requirements: &str) -> Result<()> {
     run(pip(folder, "install")
         .arg("-r")
         .arg(clients().join("python").join(requirements)))
+}
+
+/// PostgreSQL does not run as root, and another user may not reach root's own Python. So Patroni is installed for the
+/// system's interpreter, as a plain folder of packages that the test can copy.
+fn install_patroni(folder: &Path) -> Result<()> {
+    const PYTHON: &str = "/usr/bin/python3";
+    let postgresql = || {
+        let versions = fs::read_dir("/usr/lib/postgresql").ok()?.flatten();
+        versions
+            .map(|version| version.path().join("bin"))
+            .find(|bin| bin.join("initdb").exists())
+    };
+    if postgresql().is_none() || !Path::new(PYTHON).exists() {
+        install(&["postgresql", "python3"])?;
+    }
+    let programs = postgresql().context("no PostgreSQL in /usr/lib/postgresql")?;
+    std::os::unix::fs::symlink(programs, folder.join("postgresql"))?;
+    let environment = folder.join("environment");
+    virtual_environment(&environment)?;
+    run(pip(&environment, "install")
+        .env("PIP_PYTHON", PYTHON)
+        .arg("--target")
+        .arg(folder.join("packages"))
+        .arg("-r")
+        .arg(clients().join("python/patroni.txt")))?;
+    Ok(fs::remove_dir_all(environment)?)
 }
 
 fn virtual_environment(folder: &Path) -> Result<()> {

@@ -255,6 +255,7 @@ impl LoadArguments {
             leases: self.leases,
             rate: self.rate,
             slice_seconds: self.slice_seconds,
+            is_json: false,
         })
     }
 

@@ -12,6 +12,7 @@ use crate::connect;
 use crate::drive::{Driver, Extent, Pace};
 use crate::endpoint::Endpoint;
 use crate::fan_out::{Audience, FanOut};
+use crate::json_load::{self, JsonWorkload};
 use crate::keys::KeySpace;
 use crate::tally::{Tally, Window};
 use crate::target::Target;
@@ -86,6 +87,9 @@ pub(crate) struct Load {
     /// Also count by slices of so many seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) slice_seconds: Option<f64>,
+    /// Use the JSON gateway instead of gRPC.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_json: bool,
 }
 
 /// A thread's part: runs when it is given the window.
@@ -114,6 +118,7 @@ impl Load {
             leases: 10,
             rate: None,
             slice_seconds: None,
+            is_json: false,
         }
     }
 
@@ -157,6 +162,19 @@ impl Load {
                 }))
             };
             return (0..self.connections).map(job).collect();
+        }
+        if self.is_json {
+            let workload = match self.kind {
+                Kind::Put => JsonWorkload::put(self.keys),
+                Kind::Range => JsonWorkload::range(self.keys),
+                Kind::List => JsonWorkload::list(self.keys),
+                other => bail!("{other:?} has no JSON form"),
+            };
+            return Ok(vec![Box::new(json_load::open(
+                workload,
+                self.connections,
+                target,
+            )?)]);
         }
         let put = |seed| Put::random(self.keys, seed);
         if self.kind == Kind::Watch {

@@ -26,6 +26,7 @@ mod endpoint;
 mod fan_out;
 mod fields;
 mod http2;
+mod json_load;
 mod keys;
 mod latency;
 mod load;

@@ -116,7 +116,6 @@ const NO_WRITES: &str = "nothing waits for a write to a peer: what it does not t
 const NO_SNAPSHOTS: &str = "this server keeps one checkpoint instead of snapshot files";
 const NO_BACKEND: &str =
     "it tunes the backend of the official server, which this one does not have";
-const NO_GATEWAY: &str = "the JSON gateway is not there yet and stays off";
 const OLD: &str = "it belongs to older releases";
 
 /// The flags by section: name, kind and field, default, class; then the help.
@@ -187,8 +186,8 @@ pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
             "Wait for the answer to a ping before the connection is closed, 0 for none."),
         flag("enable-grpc-gateway",
             Bool(|c| &mut c.enable_grpc_gateway),
-            "true", NoEffect(NO_GATEWAY),
-            "Serve the JSON gateway."),
+            "true", Works,
+            "Serve the API as JSON under /v3/."),
         flag("socket-reuse-port", Bool(|c| &mut c.socket_reuse_port), "false", Works,
             "Set SO_REUSEPORT on listeners.").file_key("socket-options.reuse-port"),
         flag("socket-reuse-address", Bool(|c| &mut c.socket_reuse_address), "false", Works,

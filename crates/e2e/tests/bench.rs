@@ -286,6 +286,15 @@ fn much_data() {
 }
 
 #[test]
+fn json_gateway() {
+    play(
+        Subject::Kvorum,
+        Some(Subject::Official371),
+        "json-put,json-range,json-list",
+    );
+}
+
+#[test]
 fn three_members() {
     let scenarios = "cluster-put,leader-kill,leader-term,member-join,member-join-gb";
     play(Subject::Kvorum, Some(Subject::Official351), scenarios);

@@ -16,13 +16,7 @@ use kvorum_proto::etcdserverpb::{
 };
 
 /// Pages of features that are not there.
-const MISSING_PAGES: [&str; 5] = [
-    "/v3/kv/range",
-    "/v2/keys",
-    "/debug/pprof/",
-    "/debug/requests",
-    "/members",
-];
+const MISSING_PAGES: [&str; 4] = ["/v2/keys", "/debug/pprof/", "/debug/requests", "/members"];
 
 /// Metrics of what this release does not do; they stay at zero whatever happens.
 const STILL_METRICS: [&str; 17] = [

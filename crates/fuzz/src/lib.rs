@@ -7,6 +7,7 @@
 //! needs nothing beside the stable compiler. It spoils valid files, and makes their checksums right
 //! again in half of the cases, because a reader behind a checksum would otherwise see little.
 
+mod json;
 mod network;
 mod random;
 mod seeds;

@@ -9,7 +9,7 @@ use kvorum_storage::checkpoint::Manifest;
 use kvorum_storage::segment::{Damage, MergedKeys, Scrub, Segment};
 use kvorum_transport::fuzzing;
 
-use crate::{network, seeds};
+use crate::{json, network, seeds};
 
 /// A parser of files or network bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,11 +30,13 @@ pub enum Target {
     Grpc,
     /// A stream of raft messages from a peer.
     Peer,
+    /// A request body of the JSON gateway.
+    Json,
 }
 
 impl Target {
     /// All of them.
-    pub const ALL: [Target; 8] = [
+    pub const ALL: [Target; 9] = [
         Target::Segment,
         Target::Manifest,
         Target::Bolt,
@@ -43,6 +45,7 @@ impl Target {
         Target::Hpack,
         Target::Grpc,
         Target::Peer,
+        Target::Json,
     ];
 
     /// The target of this name, in lower case.
@@ -67,6 +70,7 @@ impl Target {
             Target::Hpack => fuzzing::header_block(bytes),
             Target::Grpc => network::grpc(bytes),
             Target::Peer => kvorum_runtime::peer::fuzzing::stream(bytes),
+            Target::Json => json::request(bytes),
         }
     }
 
@@ -81,6 +85,7 @@ impl Target {
             Target::Hpack => network::header_blocks(),
             Target::Grpc => network::grpc_calls(),
             Target::Peer => network::peer_streams(),
+            Target::Json => json::seeds(),
         }
     }
 

@@ -9,16 +9,17 @@ use tracing::info;
 
 use crate::security::ClientSecurity;
 use kvorum_api::facts::MemberFacts;
-use kvorum_api::http::{HttpOptions, HttpPort, Paths};
+use kvorum_api::http::{GatewayPort, HttpOptions, HttpPort, Paths};
 use kvorum_api::v3::Services;
 use kvorum_config::version;
 use kvorum_config::{Config, Url};
+use kvorum_gateway::Gateway;
 use kvorum_logging::Line;
 use kvorum_metrics::Metrics;
 use kvorum_runtime::{Identity, Member, Running};
 use kvorum_traces::Tracer;
 use kvorum_transport::{
-    Address, Gate, HttpHandler, Listener, ListenerConfig, Server, Service, Settings, Side,
+    Address, Caller, Gate, HttpHandler, Listener, ListenerConfig, Server, Service, Settings, Side,
     TlsServer,
 };
 
@@ -183,7 +184,8 @@ impl Open {
     }
 }
 
-/// Begins to accept on all other sockets: pages for probes and metrics at once, gRPC from [`Open::serve_clients`] on.
+/// Begins to accept on all other sockets: pages for probes and metrics at once, gRPC and the JSON gateway from
+/// [`Open::serve_clients`] on.
 pub(crate) fn open(
     config: &Config,
     bound: Bound,
@@ -193,16 +195,25 @@ pub(crate) fn open(
     connections_max: Option<u64>,
     tracer: Option<&Tracer>,
 ) -> Open {
-    let http = |paths| -> Arc<dyn HttpHandler> {
-        let facts = Arc::new(MemberFacts(member.clone()));
-        Arc::new(HttpPort::new(
-            paths,
-            http_options(config),
-            facts,
-            Arc::clone(&metrics),
-        ))
-    };
+    let gate = Gate::default();
     let services: Arc<dyn Service> = services;
+    let pages = |paths| {
+        let facts = Arc::new(MemberFacts(member.clone()));
+        HttpPort::new(paths, http_options(config), facts, Arc::clone(&metrics))
+    };
+    let http = |services| -> Arc<dyn HttpHandler> {
+        let pages = pages(Paths::Client);
+        if !config.enable_grpc_gateway {
+            return Arc::new(pages);
+        }
+        let caller = Caller::new(gate.guard(services), &metrics);
+        Arc::new(GatewayPort {
+            pages,
+            gateway: Arc::new(Gateway::new(caller, config.max_request_bytes as usize)),
+            member: member.clone(),
+            client_cert_auth: config.client_tls.client_cert_auth,
+        })
+    };
     let mut client_ports = Vec::new();
     let mut listeners = Vec::new();
     for (offer, mut listener) in bound.listeners {
@@ -222,16 +233,15 @@ pub(crate) fn open(
             None => Arc::clone(&services),
         };
         let (service, handler) = match offer {
-            Offer::Clients => (Some(grpc()), Some(http(Paths::Client))),
+            Offer::Clients => (Some(grpc()), Some(http(grpc()))),
             Offer::Grpc => (Some(grpc()), None),
-            Offer::Http => (None, Some(http(Paths::Client))),
-            Offer::Metrics => (None, Some(http(Paths::Metrics))),
+            Offer::Http => (None, Some(http(grpc()))),
+            Offer::Metrics => (None, Some(Arc::new(pages(Paths::Metrics)) as _)),
             Offer::Peers => continue,
         };
         listener.offer(service, handler);
         listeners.push(listener);
     }
-    let gate = Gate::default();
     let settings = Settings {
         gate: Some(gate.clone()),
         ..settings(config, metrics, connections_max)

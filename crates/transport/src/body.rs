@@ -227,6 +227,16 @@ impl Body {
         Bytes::from([front, self.tail].concat())
     }
 
+    /// The length of the message and its bytes, without the prefix. Chunks may be empty.
+    pub fn into_chunks(self) -> (usize, impl Iterator<Item = Bytes> + Send + 'static) {
+        let length = self.written_bytes() - PREFIX_BYTES;
+        let encoded = [self.head.slice(PREFIX_BYTES..), self.tail];
+        (
+            length,
+            encoded.into_iter().chain(self.rest.into_iter().flatten()),
+        )
+    }
+
     /// The same reply once more, of shared bytes; none of one that is made while it is sent.
     #[must_use]
     pub fn again(&self) -> Option<Self> {

@@ -65,6 +65,20 @@ impl Caller {
         context: CallContext,
         message: Bytes,
     ) -> Result<Bytes, Status> {
+        let reply = self.call_lazily(path, context, message).await?;
+        Ok(reply.into_message())
+    }
+
+    /// Like [`Caller::call`], but a large reply is encoded only as [`Body::into_chunks`] is consumed.
+    ///
+    /// # Errors
+    /// The same status that a gRPC client would get.
+    pub async fn call_lazily(
+        &self,
+        path: &str,
+        context: CallContext,
+        message: Bytes,
+    ) -> Result<Body, Status> {
         let (index, call) = self.find(path, context, |kind| kind == MethodKind::Unary)?;
         let deadline = call.deadline;
         let mut call_metrics = CallMetrics::new(&self.0.metrics, index);
@@ -85,7 +99,7 @@ impl Caller {
         }
         let body = result?;
         self.0.metrics.sent(index, body.written_bytes());
-        Ok(body.into_message())
+        Ok(body)
     }
 
     /// Starts a call of the streaming method at `path`, such as `/etcdserverpb.Watch/Watch`.

@@ -8,9 +8,13 @@
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
 
 use super::{Body, HttpResponse, Status};
 
@@ -83,10 +87,30 @@ pub(super) enum Completion {
     Run { stream: u32, work: Work },
     /// Registers an observer of a unary call.
     Observe { stream: u32, observer: Observer },
-    /// The answer to a request for a page.
-    Page { stream: u32, response: HttpResponse },
+    /// Progress of a request that is not gRPC.
+    Page { stream: u32, event: PageEvent },
     /// Something about this stream may go on: replies wait, data arrived, the window opened.
     Poll { stream: u32 },
+}
+
+/// A report from the task that serves a page.
+pub(super) enum PageEvent {
+    /// The handler has read this many bytes of the request body.
+    Consumed(usize),
+    /// A complete response.
+    Whole(HttpResponse),
+    /// The start of a streamed response.
+    Head {
+        status: u16,
+        headers: Vec<(&'static str, String)>,
+    },
+    /// Part of a streamed response. The task continues when `unsent` is dropped.
+    Chunk {
+        data: Bytes,
+        unsent: oneshot::Sender<Infallible>,
+    },
+    /// The end of a streamed response.
+    End,
 }
 
 /// The queue and the sleeping task, if it sleeps.

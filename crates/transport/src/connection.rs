@@ -21,13 +21,13 @@ use bytes::Bytes;
 use tokio::io::ReadBuf;
 use tokio::time::Sleep;
 
-use super::completion::{Completion, Completions, Work};
+use super::completion::{Completion, Completions, PageEvent, Work};
 use super::frames::{ErrorCode, PREFACE};
 use super::framing::MessageDecoder;
 use super::head::{self, Head, Refusal};
 use super::http2::{Event, Http2};
 use super::keepalive::Keepalive;
-use super::page_call::{self, PAGES_MAX};
+use super::page_call::{PageCall, Pages};
 use super::pings::PingGuard;
 use super::routes::Routes;
 use super::service::in_turn;
@@ -73,8 +73,8 @@ pub(super) enum Call {
     Draining,
     /// A streaming call.
     Streaming(Box<StreamCall>),
-    /// A task prepares a page.
-    Page,
+    /// A task serves a request that is not gRPC.
+    Page(PageCall),
 }
 
 /// What a look at the socket found.
@@ -95,7 +95,7 @@ pub(super) struct Connection {
     shared: Arc<Shared>,
     peer: Arc<Peer>,
     /// Answers requests that are not gRPC. `None` refuses them.
-    pages: Option<Arc<dyn HttpHandler>>,
+    pages: Option<Pages>,
     completions: Arc<Completions>,
     batch: VecDeque<Completion>,
     /// The beginning of a frame whose rest has not come.
@@ -103,8 +103,6 @@ pub(super) struct Connection {
     /// Reads put off because the client does not take their predecessors' answers.
     put_off: VecDeque<(u32, Work)>,
     abandoned: usize,
-    /// Running tasks that prepare pages, including those of canceled requests.
-    page_tasks: usize,
     next_deadline: Option<Instant>,
     timer: Option<Pin<Box<Sleep>>>,
     keepalive: Keepalive,
@@ -132,13 +130,12 @@ impl Connection {
             http2: Http2::new(settings.max_concurrent_streams, pages.is_some()),
             socket,
             peer,
-            pages,
+            pages: pages.map(Pages::new),
             completions: Arc::default(),
             batch: VecDeque::new(),
             torn: Vec::new(),
             put_off: VecDeque::new(),
             abandoned: 0,
-            page_tasks: 0,
             next_deadline: None,
             timer: None,
             keepalive: Keepalive::new(settings),
@@ -316,15 +313,35 @@ impl Connection {
     }
 
     fn begin_page(&mut self, stream: u32, head: Arc<Head>, ended: bool) {
-        let (Some(Head::Page(request)), Some(pages)) = (Arc::into_inner(head), &self.pages) else {
+        let (Some(Head::Page(mut request)), Some(pages)) = (Arc::into_inner(head), &self.pages)
+        else {
             return;
         };
-        if self.page_tasks >= PAGES_MAX || self.http2.unsent() > UNSENT_BYTES_MAX {
+        if self.http2.unsent() > UNSENT_BYTES_MAX {
             return self.http2.refuse_stream(stream);
         }
-        self.page_tasks += 1;
-        page_call::start(&**pages, stream, request, &self.completions);
-        self.http2.open(stream, ended, Call::Page);
+        request.peer = Arc::clone(&self.peer);
+        match pages.start(stream, request, ended, &self.completions) {
+            Some(page) => self.http2.open(stream, ended, Call::Page(page)),
+            None => self.http2.refuse_stream(stream),
+        }
+    }
+
+    fn continue_page(&mut self, stream: u32, event: PageEvent) {
+        match event {
+            PageEvent::Consumed(bytes) => self.http2.release(stream, bytes),
+            PageEvent::Whole(response) => drop(self.http2.answer_page(stream, response)),
+            PageEvent::Head { status, headers } => self.http2.begin_page(stream, status, &headers),
+            PageEvent::Chunk { data, unsent } => {
+                self.http2.push(stream, Body::bare(data));
+                if !self.http2.is_drained(stream)
+                    && let Some(Call::Page(page)) = self.http2.call(stream)
+                {
+                    page.unsent_chunk = Some(unsent);
+                }
+            }
+            PageEvent::End => drop(self.http2.finish(stream, Ok(()))),
+        }
     }
 
     fn message_bytes_max(&self) -> usize {
@@ -365,8 +382,13 @@ impl Connection {
                 streaming.take(data, ended);
                 self.poll_stream(turn, stream);
             }
+            Call::Page(page) => {
+                if !page.receive(data, ended) {
+                    self.http2.release(stream, data.len());
+                }
+            }
             // The client sends more than its one request.
-            Call::Answering(_) | Call::Draining | Call::Page => {
+            Call::Answering(_) | Call::Draining => {
                 self.http2.release(stream, data.len());
             }
         }
@@ -404,8 +426,13 @@ impl Connection {
 
     /// Lets a streaming call do what it can.
     fn poll_stream(&mut self, turn: &mut Turn, stream: u32) {
-        if let Some(call) = self.http2.call(stream)
-            && matches!(call, Call::Streaming(_))
+        let Some(call) = self.http2.call(stream) else {
+            return;
+        };
+        if let Call::Page(page) = call {
+            // Pages are polled only when their data has been sent.
+            page.unsent_chunk = None;
+        } else if matches!(call, Call::Streaming(_))
             && let Call::Streaming(streaming) = std::mem::replace(call, Call::Draining)
         {
             self.stream(turn, stream, streaming);
@@ -481,13 +508,7 @@ impl Connection {
                     answering.observers.push(observer);
                 }
             }
-            Completion::Page { stream, response } => {
-                self.page_tasks -= 1;
-                if let Some(call) = self.http2.call(stream) {
-                    *call = Call::Draining;
-                    drop(self.http2.answer_page(stream, response));
-                }
-            }
+            Completion::Page { stream, event } => self.continue_page(stream, event),
             Completion::Poll { stream } => self.poll_stream(turn, stream),
         }
     }
@@ -541,7 +562,7 @@ impl Connection {
                     streaming.fail(status);
                     self.poll_stream(turn, stream);
                 }
-                Some(Call::Draining | Call::Page) | None => {}
+                Some(Call::Draining | Call::Page(_)) | None => {}
             }
         }
         let deadlines = self.http2.calls().filter_map(|(_, call)| call.deadline());
@@ -686,7 +707,7 @@ impl Call {
             Self::Answering(answering) => answering.deadline,
             Self::Streaming(streaming) => streaming.deadline(),
             // It is answered already; how long the client takes to read is its own affair.
-            Self::Draining | Self::Page => None,
+            Self::Draining | Self::Page(_) => None,
         }
     }
 }
@@ -696,7 +717,7 @@ fn count_cancelled(metrics: &GrpcMetrics, call: &Call) {
     let (index, started) = match call {
         Call::Gathering(gathering) => (gathering.index, gathering.started),
         Call::Answering(answering) => (answering.index, answering.started),
-        Call::Draining | Call::Streaming(_) | Call::Page => return,
+        Call::Draining | Call::Streaming(_) | Call::Page(_) => return,
     };
     metrics.handled(index, Code::Canceled, started);
 }

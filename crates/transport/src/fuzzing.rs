@@ -49,6 +49,7 @@ pub fn http1(bytes: &[u8]) -> bool {
         crate::http1::serve(
             io,
             false,
+            Arc::default(),
             Arc::new(Echo),
             SHARED.settings.header_timeout,
             stop,

@@ -46,6 +46,13 @@ impl Gate {
         self.0.opened.notify_waiters();
     }
 
+    /// Puts a service behind this gate.
+    #[must_use]
+    pub fn guard(&self, service: Arc<dyn Service>) -> Arc<dyn Service> {
+        let gate = self.clone();
+        Arc::new(Gated { service, gate })
+    }
+
     fn is_open(&self) -> bool {
         self.0.is_open.load(Ordering::Acquire)
     }
@@ -63,10 +70,10 @@ impl Gate {
     }
 }
 
-/// A service behind a gate, for connections that were made before it opened.
-pub(super) struct Gated {
-    pub(super) service: Arc<dyn Service>,
-    pub(super) gate: Gate,
+/// A service behind a gate.
+struct Gated {
+    service: Arc<dyn Service>,
+    gate: Gate,
 }
 
 fn refusal() -> Status {

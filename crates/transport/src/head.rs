@@ -6,6 +6,7 @@
 //! Source of codes and texts: grpc-go `internal/transport/http2_server.go`, `operateHeaders`, and
 //! `internal/transport/http_util.go`.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::hpack::Fields;
@@ -227,6 +228,8 @@ impl Parts {
             headers: host.into_iter().chain(self.metadata.to_pairs()).collect(),
             // Pages are served over HTTP/2 only with TLS.
             is_secure: true,
+            // The connection fills this in.
+            peer: Arc::default(),
         }
     }
 }

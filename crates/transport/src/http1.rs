@@ -2,19 +2,22 @@
 
 use std::convert::Infallible;
 use std::future::ready;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::Version;
 use http::header::HOST;
 use hyper::service::service_fn;
+use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::sync::watch;
 
 use super::http_body::OutgoingBody;
 use super::socket::Rewound;
 use super::stopping::stopped;
-use super::{HttpAnswer, HttpBody, HttpHandler, HttpRequest, HttpResponse};
+use super::{AnswerBody, HttpAnswer, HttpBody, HttpHandler, HttpRequest, HttpResponse};
+use super::{Peer, websocket};
 
 /// Largest head of a request, in bytes. Larger ones are answered with 431.
 /// Source: Go `net/http`, `DefaultMaxHeaderBytes` and what `initialReadLimitSize` adds.
@@ -27,34 +30,60 @@ const HEADER_LINES_MAX: usize = 1000;
 pub(super) async fn serve(
     io: Rewound,
     is_secure: bool,
+    peer: Arc<Peer>,
     handler: Arc<dyn HttpHandler>,
     header_timeout: Duration,
     mut shutdown: watch::Receiver<bool>,
 ) {
+    let (upgrades, upgraded) = mpsc::channel();
     let answer = service_fn(move |request| {
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
+        let upgrade = head.extensions.remove::<OnUpgrade>();
+        let upgrade = upgrade.map(|io| (io, upgrades.clone()));
         let request = http::Request::from_parts(head, ());
         let reply = match check_host(&request) {
-            Ok(()) => handler.exchange(into_request(&request, is_secure), HttpBody::new(body)),
+            Ok(()) => handler.exchange(
+                into_request(&request, is_secure, &peer),
+                HttpBody::new(body),
+            ),
             Err(refusal) => Box::pin(ready(refusal.into())),
         };
-        async move { Ok::<_, Infallible>(into_response(reply.await)) }
+        async move {
+            let mut answer = reply.await;
+            if let Some((io, upgrades)) = upgrade
+                && let AnswerBody::WebSocket(session) = answer.body
+            {
+                let _ = upgrades.send((io, session));
+                answer.body = AnswerBody::Whole(Bytes::new());
+            }
+            Ok::<_, Infallible>(into_response(answer))
+        }
     });
     let connection = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(header_timeout)
         .max_buf_size(HEAD_BYTES_MAX)
         .max_headers(HEADER_LINES_MAX)
-        .serve_connection(TokioIo::new(io), answer);
+        .serve_connection(TokioIo::new(io), answer)
+        .with_upgrades();
     tokio::pin!(connection);
     // A connection that breaks concerns its client alone, so its errors are not looked at.
     tokio::select! {
         biased;
-        _ = connection.as_mut() => {}
+        ended = connection.as_mut() => if ended.is_err() {
+            return;
+        },
         () = stopped(&mut shutdown) => {
             connection.as_mut().graceful_shutdown();
             let _ = connection.await;
+            return;
         }
+    }
+    // In this task, so that a WebSocket counts as a connection and ends with the server.
+    if let Ok((io, session)) = upgraded.try_recv()
+        && let Ok(io) = io.await
+    {
+        Box::pin(websocket::serve(io, session)).await;
     }
 }
 
@@ -89,7 +118,7 @@ fn may_stand_in_host(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"!$%&'()*+,-.:;=[]_~".contains(&byte)
 }
 
-fn into_request<B>(request: &http::Request<B>, is_secure: bool) -> HttpRequest {
+fn into_request<B>(request: &http::Request<B>, is_secure: bool, peer: &Arc<Peer>) -> HttpRequest {
     let headers = request.headers().iter().filter_map(|(name, value)| {
         let value = value.to_str().ok()?;
         Some((name.as_str().to_owned(), value.to_owned()))
@@ -100,6 +129,7 @@ fn into_request<B>(request: &http::Request<B>, is_secure: bool) -> HttpRequest {
         query: request.uri().query().unwrap_or("").to_owned(),
         headers: headers.collect(),
         is_secure,
+        peer: Arc::clone(peer),
     }
 }
 

@@ -1,6 +1,7 @@
-//! Bodies of HTTP/1 messages, in both directions.
+//! Bodies of HTTP messages, in both directions.
 
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -10,8 +11,18 @@ use http_body_util::BodyExt as _;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 
 /// A body that comes in.
-#[derive(Debug)]
-pub struct HttpBody(Incoming);
+pub struct HttpBody(Origin);
+
+enum Origin {
+    Http1(Incoming),
+    Pieces(Box<dyn BodyPieces>),
+}
+
+impl std::fmt::Debug for HttpBody {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("HttpBody")
+    }
+}
 
 /// Why a body is not there as a whole.
 #[derive(Debug, thiserror::Error)]
@@ -26,7 +37,12 @@ pub enum BodyError {
 
 impl HttpBody {
     pub(super) fn new(body: Incoming) -> Self {
-        Self(body)
+        Self(Origin::Http1(body))
+    }
+
+    /// A body that `pieces` produces.
+    pub fn from_pieces(pieces: impl BodyPieces) -> Self {
+        Self(Origin::Pieces(Box::new(pieces)))
     }
 
     /// The next piece as it came; `None` at the end.
@@ -34,7 +50,11 @@ impl HttpBody {
     /// # Errors
     /// The connection broke, or what came is no HTTP.
     pub async fn piece(&mut self) -> io::Result<Option<Bytes>> {
-        while let Some(frame) = self.0.frame().await {
+        let body = match &mut self.0 {
+            Origin::Http1(body) => body,
+            Origin::Pieces(pieces) => return Ok(poll_fn(|cx| pieces.poll_piece(cx)).await),
+        };
+        while let Some(frame) = body.frame().await {
             let frame = frame.map_err(io::Error::other)?;
             // Anything else are trailers, which nobody needs.
             if let Ok(piece) = frame.into_data()
@@ -68,13 +88,24 @@ pub enum AnswerBody {
     Whole(Bytes),
     /// Pieces, each sent as soon as it is there.
     Pieces(Box<dyn BodyPieces>),
+    /// No body: the connection continues as a WebSocket.
+    WebSocket(WebSocketSession),
 }
+
+/// Serves a connection after [`websocket::accept`](crate::websocket::accept).
+pub struct WebSocketSession {
+    pub(super) message_bytes_max: usize,
+    pub(super) respond: Box<dyn FnOnce(HttpBody) -> FutureBody + Send>,
+}
+
+type FutureBody = Pin<Box<dyn Future<Output = AnswerBody> + Send>>;
 
 impl std::fmt::Debug for AnswerBody {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.write_str(match self {
             Self::Whole(_) => "Whole",
             Self::Pieces(_) => "Pieces",
+            Self::WebSocket(_) => "WebSocket",
         })
     }
 }
@@ -99,6 +130,7 @@ impl OutgoingBody {
             AnswerBody::Whole(bytes) if bytes.is_empty() => None,
             AnswerBody::Whole(bytes) => Some(Source::Whole(bytes)),
             AnswerBody::Pieces(pieces) => Some(Source::Pieces(pieces)),
+            AnswerBody::WebSocket(_) => None,
         })
     }
 }

@@ -1,11 +1,12 @@
-//! What an HTTP/1 handler is to the transport.
+//! The interface between the transport and HTTP handlers.
 
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{AnswerBody, HttpBody};
+use super::{AnswerBody, HttpBody, Peer};
 
 /// A request without its body.
 #[derive(Clone, Debug)]
@@ -20,6 +21,8 @@ pub struct HttpRequest {
     pub headers: Vec<(String, String)>,
     /// Whether the connection uses TLS.
     pub is_secure: bool,
+    /// The client.
+    pub peer: Arc<Peer>,
 }
 
 impl HttpRequest {
@@ -69,7 +72,7 @@ impl From<HttpResponse> for HttpAnswer {
 /// The answer to come, whose body may come in pieces.
 pub type HttpExchange = Pin<Box<dyn Future<Output = HttpAnswer> + Send>>;
 
-/// Answers HTTP/1 requests of one listener.
+/// Answers the requests of one listener that are not gRPC.
 pub trait HttpHandler: Send + Sync + 'static {
     /// Answers one request.
     fn handle(&self, request: HttpRequest) -> HttpReply;

@@ -48,6 +48,7 @@ mod listener;
 mod metadata;
 mod opening;
 mod page_call;
+mod peer;
 mod pings;
 mod reply;
 mod routes;
@@ -65,6 +66,7 @@ mod tests;
 mod tls;
 mod turn;
 mod unary;
+pub mod websocket;
 
 pub use kvorum_metrics::{Code, Method, MethodKind};
 
@@ -75,15 +77,16 @@ pub use config::{
 };
 pub use dial::{HttpConnection, IncomingResponse, OutgoingRequest};
 pub use gate::Gate;
-pub use http_body::{AnswerBody, BodyError, BodyPieces, HttpBody};
+pub use http_body::{AnswerBody, BodyError, BodyPieces, HttpBody, WebSocketSession};
 pub use http_handler::{
     HttpAnswer, HttpExchange, HttpHandler, HttpReply, HttpRequest, HttpResponse,
 };
 pub use listener::Listener;
 pub use metadata::Metadata;
+pub use peer::Peer;
 pub use reply::ReplySink;
 pub use server::Server;
-pub use service::{Call, Peer, RequestStream, Service};
+pub use service::{Call, RequestStream, Service};
 pub use status::Status;
 pub use stream::{
     Credit, Room, STREAM_QUEUED_BYTES_MAX, STREAM_QUEUED_MESSAGES_MAX, STREAM_REQUESTS_MAX,

@@ -12,7 +12,6 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
 use super::connection::{Connection, Shared};
-use super::gate::Gated;
 use super::opening::{OpenedConnection, Opener};
 use super::routes::Routes;
 use super::sniff::Protocol;
@@ -77,8 +76,8 @@ impl Server {
             };
             let service = listener.config.service.as_ref();
             let gated = service.zip(settings.gate.clone()).map(|(service, gate)| {
-                let service = Arc::clone(service);
-                (gate.clone(), share(Arc::new(Gated { service, gate })))
+                let shared = share(gate.guard(Arc::clone(service)));
+                (gate, shared)
             });
             let endpoint = Arc::new(Endpoint {
                 grpc: service.map(|service| share(Arc::clone(service))),
@@ -173,17 +172,17 @@ async fn serve(socket: Socket, address: String, endpoint: &Endpoint) {
     else {
         return;
     };
-    let reject = |error| endpoint.opener.reject(&address, error);
+    let peer = Arc::new(Peer {
+        address,
+        certificate_name,
+    });
+    let reject = |error| endpoint.opener.reject(&peer.address, error);
     match (protocol, &endpoint.grpc, &endpoint.http) {
         (Protocol::Http2, Some(shared), pages) => {
             let shared = tokio::select! {
                 shared = endpoint.open_or_gated(shared, offers_http1) => shared,
                 () = stopped(&mut stop) => return,
             };
-            let peer = Arc::new(Peer {
-                address,
-                certificate_name,
-            });
             // Without TLS, clients have no way to learn that pages are served over HTTP/2.
             let pages = pages.clone().filter(|_| is_secure);
             let connection = Connection::new(socket, &first, Arc::clone(shared), peer, pages);
@@ -201,6 +200,7 @@ async fn serve(socket: Socket, address: String, endpoint: &Endpoint) {
             Box::pin(http1::serve(
                 io,
                 is_secure,
+                peer,
                 Arc::clone(handler),
                 endpoint.settings.header_timeout,
                 stop,

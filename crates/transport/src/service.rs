@@ -6,16 +6,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::{Code, Credit, Metadata, Method, ReplySink, StreamSink, Turn};
-
-/// Who calls.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Peer {
-    /// Remote address as text, such as `127.0.0.1:52114`; `@` for a unix socket without a name.
-    pub address: String,
-    /// Common name of the verified client certificate. `None` without TLS or without a certificate.
-    pub certificate_name: Option<String>,
-}
+use super::{Code, Credit, Metadata, Method, Peer, ReplySink, StreamSink, Turn};
 
 /// A call without its messages.
 #[derive(Clone, Debug)]

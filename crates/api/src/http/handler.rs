@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use super::access;
 use super::checks::{self, Group};
 use super::facts::HealthFacts;
 use super::{health, profiles};
@@ -68,6 +69,10 @@ impl HttpPort {
             inner: Arc::new(inner),
         }
     }
+
+    pub(super) fn options(&self) -> &HttpOptions {
+        &self.inner.options
+    }
 }
 
 impl HttpHandler for HttpPort {
@@ -82,14 +87,8 @@ impl Inner {
         if self.paths != Paths::Client {
             return self.route(request).await;
         }
-        let host = host_name(request.header("host").unwrap_or(""));
-        // The whitelist protects against DNS rebinding, which certificates prevent on their own.
-        if !request.is_secure && !allows(&self.options.host_whitelist, host) {
-            tracing::warn!(
-                host,
-                "rejected an HTTP request whose host is not in the whitelist"
-            );
-            return answers::error(421, &unknown_host(host));
+        if let Err(refusal) = access::check_host(&self.options.host_whitelist, request) {
+            return refusal;
         }
         let mut reply = if request.method == "OPTIONS" {
             HttpResponse {
@@ -100,27 +99,10 @@ impl Inner {
         } else {
             self.route(request).await
         };
-        self.put_cors(request, &mut reply);
         reply
-    }
-
-    fn put_cors(&self, request: &HttpRequest, reply: &mut HttpResponse) {
-        let origin = match request.header("origin") {
-            _ if allows(&self.options.cors, "*") => "*",
-            Some(origin) if allows(&self.options.cors, origin) => origin,
-            _ => return,
-        };
-        reply.headers.extend([
-            (
-                "Access-Control-Allow-Methods",
-                "POST, GET, OPTIONS, PUT, DELETE".to_owned(),
-            ),
-            ("Access-Control-Allow-Origin", origin.to_owned()),
-            (
-                "Access-Control-Allow-Headers",
-                "accept, content-type, authorization".to_owned(),
-            ),
-        ]);
+            .headers
+            .extend(access::cors_headers(&self.options.cors, request));
+        reply
     }
 
     async fn route(&self, request: &HttpRequest) -> HttpResponse {
@@ -182,28 +164,4 @@ impl Inner {
             self.facts.raft_status_json(),
         )
     }
-}
-
-/// A host without its port and without the brackets of an IPv6 address.
-fn host_name(host: &str) -> &str {
-    if let Some(rest) = host.strip_prefix('[') {
-        return rest.split(']').next().unwrap_or("");
-    }
-    match host.rsplit_once(':') {
-        Some((name, _)) if !name.contains(':') => name,
-        _ => host,
-    }
-}
-
-fn allows(list: &[String], name: &str) -> bool {
-    list.is_empty() || list.iter().any(|entry| entry == "*" || entry == name)
-}
-
-fn unknown_host(host: &str) -> String {
-    format!(
-        "The Host header of this request names a host that is not allowed.\n\n\
-         This protects the member against DNS rebinding (CVE-2018-5702). To let the host in, do one of these:\n\
-         - serve clients over TLS, where the check is not needed\n\
-         - add the host to the whitelist: etcd --host-whitelist {host:?}\n"
-    )
 }

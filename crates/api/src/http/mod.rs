@@ -1,7 +1,9 @@
-//! The HTTP/1 side of a client port: health, version, metrics.
+//! The HTTP side of a client port: health, version, metrics, and access to the JSON gateway.
 
+mod access;
 mod checks;
 mod facts;
+mod gateway;
 mod handler;
 mod health;
 mod profiles;
@@ -10,4 +12,5 @@ mod query;
 mod tests;
 
 pub use facts::{ActiveAlarm, HealthFacts, ProbeRead, ProbeSink};
+pub use gateway::GatewayPort;
 pub use handler::{HttpOptions, HttpPort, Paths};

@@ -106,6 +106,7 @@ fn send(member: Member, setup: &Setup, request: &str) -> HttpResponse {
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
             .collect(),
         is_secure: setup.is_secure,
+        peer: Arc::default(),
     });
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()

@@ -7,6 +7,7 @@
 mod churn;
 mod cluster;
 mod failover;
+mod gateway;
 pub(crate) mod lease;
 mod lone;
 mod matrix;
@@ -35,6 +36,8 @@ pub(crate) enum Suite {
     Cluster,
     /// One member: connections × value sizes × shares of reads
     Matrix,
+    /// One member: puts, ranges and lists through the JSON gateway
+    Gateway,
 }
 
 /// How much work scenarios are.
@@ -258,6 +261,7 @@ pub(crate) fn groups(suite: Suite, size: Size) -> Vec<Group> {
         Suite::Store => store::groups(size),
         Suite::Cluster => cluster::groups(size),
         Suite::Matrix => matrix::groups(size),
+        Suite::Gateway => gateway::groups(size),
     }
 }
 

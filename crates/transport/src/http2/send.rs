@@ -23,15 +23,26 @@ impl<C> Http2<C> {
 
     /// Answers a request for a page. `None`: as for [`answer`](Self::answer).
     pub(crate) fn answer_page(&mut self, stream: u32, response: HttpResponse) -> Option<C> {
-        let state = self.streams.get_mut(stream)?;
-        (state.is_page, state.answered) = (true, true);
-        self.headers_with(stream, false, |encoder, block| {
-            encoder.page(response.status, &response.headers, block);
-        });
+        self.begin_page(stream, response.status, &response.headers);
         if !response.body.is_empty() {
             self.push(stream, Body::bare(response.body));
         }
         self.finish(stream, Ok(()))
+    }
+
+    /// Writes the response headers of a page.
+    pub(crate) fn begin_page(
+        &mut self,
+        stream: u32,
+        status: u16,
+        headers: &[(&'static str, String)],
+    ) {
+        if let Some(state) = self.streams.get_mut(stream) {
+            (state.is_page, state.answered) = (true, true);
+            self.headers_with(stream, false, |encoder, block| {
+                encoder.page(status, headers, block);
+            });
+        }
     }
 
     /// Refuses a request that was not processed; the client may retry it.

@@ -1,0 +1,105 @@
+//! Rules for browsers on a client port: the host whitelist and CORS.
+//!
+//! Source: v3.7.1 `server/embed/serve.go`, `accessController`.
+
+use kvorum_transport::{HttpRequest, HttpResponse, answers};
+
+/// Checks the `Host` header against `--host-whitelist`.
+pub(super) fn check_host(whitelist: &[String], request: &HttpRequest) -> Result<(), HttpResponse> {
+    let host = host_name(request.header("host").unwrap_or(""));
+    // The whitelist protects against DNS rebinding, which certificates prevent on their own.
+    if request.is_secure || allows(whitelist, host) {
+        return Ok(());
+    }
+    tracing::warn!(
+        host,
+        "rejected an HTTP request whose host is not in the whitelist"
+    );
+    Err(answers::error(421, &unknown_host(host)))
+}
+
+/// Checks the origin of a WebSocket handshake against `--cors`, which browsers leave to the server.
+pub(super) fn check_websocket_origin(
+    origins: &[String],
+    request: &HttpRequest,
+) -> Result<(), HttpResponse> {
+    let Some(origin) = request.header("origin") else {
+        return Ok(());
+    };
+    // Client libraries tend to send the server's own address.
+    let is_own = origin
+        .split_once("://")
+        .is_some_and(|(_, host)| request.header("host") == Some(host));
+    if is_own || allows_origin(origins, origin) {
+        return Ok(());
+    }
+    Err(answers::error(
+        403,
+        &format!("origin {origin:?} is not listed in --cors"),
+    ))
+}
+
+/// The CORS headers for the response to `request`.
+pub(super) fn cors_headers(
+    origins: &[String],
+    request: &HttpRequest,
+) -> Vec<(&'static str, String)> {
+    let mut headers = Vec::new();
+    let allowed = if allows(origins, "*") {
+        Some("*")
+    } else {
+        headers.push(("Vary", "Origin".to_owned()));
+        request
+            .header("origin")
+            .filter(|origin| allows_origin(origins, origin))
+    };
+    if let Some(origin) = allowed {
+        let cors = [
+            (
+                "Access-Control-Allow-Methods",
+                "POST, GET, OPTIONS, PUT, DELETE",
+            ),
+            ("Access-Control-Allow-Origin", origin),
+            (
+                "Access-Control-Allow-Headers",
+                "accept, content-type, authorization",
+            ),
+        ];
+        headers.extend(cors.map(|(name, value)| (name, value.to_owned())));
+    }
+    headers
+}
+
+/// `--cors` requires a port, but browsers leave out the default one.
+fn allows_origin(origins: &[String], origin: &str) -> bool {
+    let default_port = if origin.starts_with("https:") {
+        443
+    } else {
+        80
+    };
+    allows(origins, origin) || allows(origins, &format!("{origin}:{default_port}"))
+}
+
+/// A host without its port and without the brackets of an IPv6 address.
+fn host_name(host: &str) -> &str {
+    if let Some(rest) = host.strip_prefix('[') {
+        return rest.split(']').next().unwrap_or("");
+    }
+    match host.rsplit_once(':') {
+        Some((name, _)) if !name.contains(':') => name,
+        _ => host,
+    }
+}
+
+fn allows(list: &[String], name: &str) -> bool {
+    list.is_empty() || list.iter().any(|entry| entry == "*" || entry == name)
+}
+
+fn unknown_host(host: &str) -> String {
+    format!(
+        "The Host header of this request names a host that is not allowed.\n\n\
+         This protects the member against DNS rebinding (CVE-2018-5702). To let the host in, do one of these:\n\
+         - serve clients over TLS, where the check is not needed\n\
+         - add the host to the whitelist: etcd --host-whitelist {host:?}\n"
+    )
+}

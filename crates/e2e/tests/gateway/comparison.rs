@@ -1,0 +1,251 @@
+//! Sends the requests of a script to official etcd and to ours, and compares status, headers and parsed bodies.
+//!
+//! A request is a line `STATUS METHOD PATH BODY`, followed by indented options:
+//!
+//! | option | meaning |
+//! |---|---|
+//! | `header Name: value` | a request header |
+//! | `lines N` | read only N lines of an endless stream |
+//! | `ignore FIELD...` | the values of these fields may differ |
+//! | `save NAME POINTER` | `$NAME` in later requests is this field of the response |
+//! | `ours TEXT` | a difference listed in COMPAT.md: only our server is asked, and its body contains TEXT |
+
+use std::collections::BTreeMap;
+use std::net::TcpListener;
+use std::path::Path;
+
+use kvorum_e2e::peers::Subject;
+use serde_json::Value;
+
+use crate::openapi::OpenApi;
+use crate::setup::{Protocol, Setup};
+
+const COMPARED_HEADERS: [&str; 7] = [
+    "access-control-allow-headers",
+    "access-control-allow-methods",
+    "access-control-allow-origin",
+    "allow",
+    "content-type",
+    "location",
+    "www-authenticate",
+];
+
+#[test]
+fn responses_over_http1_equal_those_of_etcd() {
+    compare("requests.txt", Protocol::Http1);
+}
+
+#[test]
+fn responses_over_http2_equal_those_of_etcd() {
+    compare("requests.txt", Protocol::Http2Tls);
+}
+
+#[test]
+fn responses_with_users_equal_those_of_etcd() {
+    for protocol in [Protocol::Http1, Protocol::Http1Tls, Protocol::Http2Tls] {
+        compare("users.txt", protocol);
+    }
+}
+
+#[test]
+fn scripts_cover_every_path_of_the_openapi_files() {
+    let scripts = read_script("requests.txt") + &read_script("users.txt");
+    let cases = parse(&scripts);
+    let openapi = OpenApi::fetch(&Setup::ours(Protocol::Http1, &[]).client);
+    assert_eq!(openapi.paths().count(), 52);
+    for path in openapi.paths() {
+        assert!(cases.iter().any(|case| case.path == path), "{path}");
+    }
+}
+
+fn compare(script: &str, protocol: Protocol) {
+    // The peer URL of the learner that the script adds.
+    let peer = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let start = |subject| {
+        let flags = ["--max-request-bytes=4096", "--bcrypt-cost=4"];
+        let variables = [
+            (
+                "$PEER",
+                format!("http://{}", peer.local_addr().expect("an address")),
+            ),
+            ("$6KB", "AAAA".repeat(2_000)),
+            ("$600KB", "AAAA".repeat(200_000)),
+        ];
+        Some(Side {
+            setup: Setup::start(subject, protocol, &flags)?,
+            variables: variables
+                .map(|(name, value)| (name.to_owned(), value))
+                .into(),
+        })
+    };
+    let (Some(mut official), Some(mut ours)) =
+        (start(Subject::Official371), start(Subject::Kvorum))
+    else {
+        return;
+    };
+    let openapi = OpenApi::fetch(&ours.setup.client);
+    let mut failures = Vec::new();
+    for case in parse(&read_script(script)) {
+        let mut found = ours.send(&case);
+        let is_described = |(line, _): &(Value, bool)| openapi.allows(case.path, line);
+        if found.status == 200 && !found.lines.iter().all(is_described) {
+            failures.push(format!("{case:?}\n  violates its schema: {found}"));
+        }
+        let (matches, expected) = if let Some(text) = case.option("ours").next() {
+            (found.to_string().contains(text), text.to_owned())
+        } else {
+            let mut expected = official.send(&case);
+            for (line, _) in expected.lines.iter_mut().chain(&mut found.lines) {
+                case.option("ignore")
+                    .flat_map(str::split_whitespace)
+                    .for_each(|name| remove_field(line, name));
+            }
+            (found == expected, expected.to_string())
+        };
+        if !matches || found.status != case.status {
+            failures.push(format!(
+                "{case:?}\n  expected {expected}\n  found    {found}"
+            ));
+        }
+    }
+    assert!(
+        failures.is_empty(),
+        "{protocol:?}:\n{}",
+        failures.join("\n")
+    );
+}
+
+#[derive(Debug)]
+struct Case<'a> {
+    status: u16,
+    method: &'a str,
+    path: &'a str,
+    body: &'a str,
+    options: Vec<(&'a str, &'a str)>,
+}
+
+impl Case<'_> {
+    fn option(&self, name: &'static str) -> impl Iterator<Item = &str> {
+        self.options
+            .iter()
+            .filter(move |(key, _)| *key == name)
+            .map(|(_, value)| *value)
+    }
+}
+
+fn read_script(name: &str) -> String {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/gateway");
+    std::fs::read_to_string(folder.join(name)).expect("a script")
+}
+
+fn parse(script: &str) -> Vec<Case<'_>> {
+    let mut cases: Vec<Case<'_>> = Vec::new();
+    for line in script.lines() {
+        if let Some(option) = line.strip_prefix("  ") {
+            let case = cases.last_mut().expect("a request before its options");
+            case.options.push(option.split_once(' ').expect("a value"));
+        } else if !line.is_empty() && !line.starts_with('#') {
+            let mut words = line.splitn(4, ' ');
+            let [status, method, path, body] = [(); 4].map(|()| words.next().unwrap_or(""));
+            cases.push(Case {
+                status: status.parse().expect("a status"),
+                method,
+                path,
+                body,
+                options: Vec::new(),
+            });
+        }
+    }
+    cases
+}
+
+struct Side {
+    setup: Setup,
+    variables: BTreeMap<String, String>,
+}
+
+#[derive(PartialEq)]
+struct Observed {
+    status: u16,
+    headers: Vec<String>,
+    /// Each line of the body, and whether it ends with a line feed.
+    lines: Vec<(Value, bool)>,
+}
+
+impl std::fmt::Display for Observed {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "{} {:?}", self.status, self.headers)?;
+        self.lines.iter().try_for_each(|(line, has_feed)| {
+            write!(formatter, " {line}{}", if *has_feed { "\\n" } else { "" })
+        })
+    }
+}
+
+impl Side {
+    fn send(&mut self, case: &Case<'_>) -> Observed {
+        let headers: Vec<_> = case
+            .option("header")
+            .map(|line| self.expand(line))
+            .collect();
+        let mut headers: Vec<_> = headers
+            .iter()
+            .filter_map(|line| line.split_once(": "))
+            .collect();
+        headers.insert(0, ("Accept", "*/*"));
+        let mut response =
+            self.setup
+                .client
+                .request(case.method, case.path, &headers, &self.expand(case.body));
+        let count = case
+            .option("lines")
+            .next()
+            .map_or(usize::MAX, |count| count.parse().expect("a number"));
+        let lines = std::iter::from_fn(|| response.line())
+            .take(count)
+            .map(|line| {
+                // Go's protobuf library varies the spaces in its errors from build to build.
+                let json = serde_json::from_str(&line.replace('\u{a0}', " "));
+                (
+                    json.unwrap_or_else(|_| Value::from(line.as_str())),
+                    line.ends_with('\n'),
+                )
+            });
+        let lines: Vec<_> = lines.collect();
+        for (name, pointer) in case.option("save").filter_map(|save| save.split_once(' ')) {
+            let value = lines[0].0.pointer(pointer).and_then(Value::as_str);
+            self.variables
+                .insert(format!("${name}"), value.unwrap_or("").to_owned());
+        }
+        let has_reply = response.status == 200 && !lines.is_empty();
+        let names = COMPARED_HEADERS
+            .into_iter()
+            .chain(has_reply.then_some("grpc-metadata-content-type"));
+        let headers = names.filter_map(|name| Some(format!("{name}: {}", response.header(name)?)));
+        Observed {
+            status: response.status,
+            headers: headers.collect(),
+            lines,
+        }
+    }
+
+    fn expand(&self, text: &str) -> String {
+        self.variables
+            .iter()
+            .fold(text.replace("$LF", "\n"), |text, (name, value)| {
+                text.replace(name, value)
+            })
+    }
+}
+
+fn remove_field(value: &mut Value, name: &str) {
+    match value {
+        Value::Object(fields) => {
+            fields.remove(name);
+            fields
+                .values_mut()
+                .for_each(|field| remove_field(field, name));
+        }
+        Value::Array(items) => items.iter_mut().for_each(|item| remove_field(item, name)),
+        _ => {}
+    }
+}

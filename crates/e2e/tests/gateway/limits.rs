@@ -1,0 +1,107 @@
+//! Large bodies and clients that do not read.
+
+use std::io::Write as _;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+
+use crate::client::Response;
+use crate::setup::{Protocol, Setup};
+use crate::streams::WATCH;
+
+/// Memory of the server that is not backed by files.
+fn heap_bytes(setup: &Setup) -> usize {
+    let status =
+        std::fs::read_to_string(format!("/proc/{}/status", setup.server.pid())).expect("a process");
+    let mut words = status
+        .split_whitespace()
+        .skip_while(|word| *word != "RssAnon:");
+    words
+        .nth(1)
+        .and_then(|kb| kb.parse::<usize>().ok())
+        .expect("a size")
+        * 1024
+}
+
+#[test]
+fn unread_lists_are_not_held_in_memory() {
+    const KEYS: usize = 200;
+    const READERS: usize = 16;
+    let value = "ABCD".repeat(25_000);
+    for protocol in [Protocol::Http1, Protocol::Http2Tls] {
+        let setup = Setup::ours(protocol, &[]);
+        for key in 0..KEYS {
+            let key = BASE64_STANDARD.encode(key.to_string());
+            setup.client.call(
+                "/v3/kv/put",
+                &format!(r#"{{"key":"{key}","value":"{value}"}}"#),
+            );
+        }
+        let before = heap_bytes(&setup);
+        let list = || {
+            setup
+                .client
+                .post("/v3/kv/range", r#"{"key":"AA==","range_end":"AA=="}"#)
+        };
+        let unread = [(); READERS].map(|()| list());
+        let read = list().json();
+        let grown = heap_bytes(&setup).saturating_sub(before);
+        assert!(
+            grown < READERS * KEYS * value.len() / 2,
+            "{protocol:?}: {grown} bytes"
+        );
+        assert!(unread.iter().all(|response| response.status == 200));
+        let pairs = read["kvs"].as_array().unwrap();
+        assert_eq!(
+            pairs.iter().filter(|pair| pair["value"] == value).count(),
+            KEYS
+        );
+    }
+}
+
+#[test]
+fn refused_requests_leave_an_http1_connection_usable() {
+    let setup = Setup::ours(Protocol::Http1, &["--max-request-bytes=1024"]);
+    let mut socket = setup.client.tcp();
+    let large = " ".repeat(4 << 20);
+    for (path, body, status) in [
+        ("kv/txn", &*large, 429),
+        ("unknown", &large, 404),
+        ("kv/txn", "{}", 200),
+    ] {
+        let head = format!("POST /v3/{path} HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked");
+        write!(
+            socket,
+            "{head}\r\n\r\n{:x}\r\n{body}\r\n0\r\n\r\n",
+            body.len()
+        )
+        .unwrap();
+        assert_eq!(
+            Response::read(socket.try_clone().unwrap(), true).status,
+            status
+        );
+    }
+}
+
+#[test]
+fn unread_request_bodies_do_not_use_up_the_http2_window() {
+    let setup = Setup::ours(Protocol::Http2Tls, &[]);
+    // Each fits into one frame, and together they exceed the window of the connection.
+    let body = " ".repeat(16_000);
+    for _ in 0..400 {
+        assert_eq!(setup.client.post("/version", &body).status, 405);
+    }
+    setup.client.call("/v3/kv/txn", &body);
+}
+
+#[test]
+fn one_http2_connection_holds_more_than_a_thousand_watches() {
+    let setup = Setup::ours(Protocol::Http2Tls, &[]);
+    let watches: Vec<_> = (0..1100)
+        .map(|_| setup.client.post("/v3/watch", WATCH))
+        .collect();
+    setup.client.call("/v3/kv/put", r#"{"key":"YQ=="}"#);
+    for mut watch in watches {
+        assert_eq!(watch.json()["result"]["created"], true);
+        assert_eq!(watch.json()["result"]["events"][0]["kv"]["key"], "YQ==");
+    }
+}

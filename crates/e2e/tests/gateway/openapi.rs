@@ -1,0 +1,55 @@
+//! Checks responses against the OpenAPI files, more strictly than OpenAPI does: every field must be described.
+
+use serde_json::Value;
+
+use crate::client::Client;
+
+pub(crate) struct OpenApi([Value; 3]);
+
+impl OpenApi {
+    pub(crate) fn fetch(client: &Client) -> Self {
+        Self(["rpc", "v3lock", "v3election"].map(|name| {
+            let response =
+                client.request("GET", &format!("/v3/openapi/{name}.swagger.json"), &[], "");
+            assert_eq!(response.header("content-type"), Some("application/json"));
+            serde_json::from_slice(&response.chunks.collect::<Vec<_>>().concat()).expect("JSON")
+        }))
+    }
+
+    pub(crate) fn paths(&self) -> impl Iterator<Item = &String> {
+        self.0
+            .iter()
+            .flat_map(|file| file["paths"].as_object().expect("paths").keys())
+    }
+
+    /// Whether `value` is a valid success for `path`. Paths that are in no file have no rules.
+    pub(crate) fn allows(&self, path: &str, value: &Value) -> bool {
+        self.0.iter().all(|file| {
+            let operation = file["paths"].get(path);
+            operation.is_none_or(|it| fits(file, &it["post"]["responses"]["200"]["schema"], value))
+        })
+    }
+}
+
+fn fits(file: &Value, schema: &Value, value: &Value) -> bool {
+    if let Some(reference) = schema["$ref"].as_str() {
+        return fits(
+            file,
+            file.pointer(&reference[1..]).expect("a definition"),
+            value,
+        );
+    }
+    match (schema["type"].as_str(), value) {
+        (Some("object"), Value::Object(fields)) => fields
+            .iter()
+            .all(|(name, field)| fits(file, &schema["properties"][name], field)),
+        (Some("array"), Value::Array(items)) => {
+            items.iter().all(|item| fits(file, &schema["items"], item))
+        }
+        (Some("string"), Value::String(_)) => schema["enum"]
+            .as_array()
+            .is_none_or(|names| names.contains(value)),
+        (Some("integer"), Value::Number(_)) | (Some("boolean"), Value::Bool(_)) => true,
+        _ => false,
+    }
+}

@@ -1,0 +1,70 @@
+//! Python programs that use the gateway: the client library of OpenStack, and a generator of requests.
+
+use std::process::Command;
+use std::time::Duration;
+
+use kvorum_e2e::on_each_server;
+use kvorum_e2e::peers::{Subject, clients, peer};
+use kvorum_e2e::process::run;
+use kvorum_e2e::server::Server;
+
+const LIMIT: Duration = Duration::from_secs(600);
+
+on_each_server!(python_etcd3gw);
+
+/// Runs a script with the ports of new servers as arguments, and returns what it prints.
+fn run_script(script: &str, subjects: &[Subject]) -> Option<String> {
+    let mut command = Command::new(peer("client-python-gateway", "bin/python")?);
+    let start = |subject: &Subject| Server::start(*subject, &["--bcrypt-cost=4"]);
+    let servers: Vec<Server> = subjects.iter().map(start).collect::<Option<_>>()?;
+    command
+        .arg(clients().join("python").join(script))
+        .args(servers.iter().map(|server| server.port().to_string()))
+        // Hypothesis leaves a cache in the working directory.
+        .current_dir(servers[0].data_directory().join(".."))
+        .env_clear()
+        .env("PYTHONHASHSEED", "0")
+        .env("PYTHONIOENCODING", "utf-8");
+    let outcome = run(&mut command, "", LIMIT);
+    assert_eq!(
+        outcome.code,
+        Some(0),
+        "{}{}",
+        outcome.stdout,
+        outcome.stderr
+    );
+    Some(outcome.stdout)
+}
+
+fn python_etcd3gw(subject: Subject) {
+    let Some(output) = run_script("with_etcd3gw.py", &[subject]) else {
+        return;
+    };
+    assert_eq!(
+        output,
+        "version 3.7.1 members 1\n\
+         gw/ä = two version 2\n\
+         gw/b = three version 1\n\
+         create False True\n\
+         replace False True\n\
+         delete True False\n\
+         PUT gw/w1 1\n\
+         PUT gw/w2 200000\n\
+         DELETE gw/w1 0\n\
+         lease 600 [b'gw/leased']\n\
+         revoked [] -1\n\
+         lock True False True True\n"
+    );
+}
+
+#[test]
+fn schemathesis_finds_no_server_error_or_schema_violation() {
+    let subjects = [Subject::Kvorum, Subject::Official371];
+    if let Some(output) = run_script("with_schemathesis.py", &subjects) {
+        assert_eq!(
+            output.lines().count(),
+            52,
+            "one line for each path:\n{output}"
+        );
+    }
+}

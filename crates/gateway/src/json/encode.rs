@@ -1,0 +1,225 @@
+//! Protobuf to JSON.
+//!
+//! The encoder keeps its own stack, so it can pause between any two fields at any depth: a list of a million keys is
+//! sent chunk by chunk. It relies on the layout that our services write, where the elements of a list are adjacent
+//! and no other field occurs twice.
+
+use bytes::{Buf as _, Bytes};
+use kvorum_transport::answers::json_string;
+use prost::encoding::decode_varint;
+
+use super::scalars::encode_base64;
+use crate::schema::{Field, Kind, Label, Message};
+
+/// A chunk of JSON ends with the field that passes this size.
+pub(super) const CHUNK_BYTES: usize = 64 * 1024;
+
+/// Capacity for names and numbers, beyond what the size of the message suggests.
+const EXTRA_BYTES: usize = 512;
+
+/// The bytes are not a message of the given type.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the reply is not a valid protobuf message")]
+pub struct EncodeError;
+
+/// Appends the JSON form of a protobuf message to `out`.
+///
+/// # Errors
+/// See [`EncodeError`].
+pub fn encode(
+    message: &'static Message,
+    bytes: &[u8],
+    out: &mut Vec<u8>,
+) -> Result<(), EncodeError> {
+    out.reserve(bytes.len() / 2 * 3 + EXTRA_BYTES);
+    let mut encoder = Encoder::new(message, bytes.len());
+    encoder.feed(bytes, out, usize::MAX)?;
+    encoder.stack.is_empty().then_some(()).ok_or(EncodeError)
+}
+
+/// The JSON form of a message, produced chunk by chunk from the chunks of its protobuf form.
+pub(crate) struct Chunks<I> {
+    encoder: Encoder,
+    source: I,
+    /// Taken from `source` and not yet transcoded.
+    input: Bytes,
+}
+
+impl<I: Iterator<Item = Bytes>> Chunks<I> {
+    /// `source` yields `length` bytes in total.
+    pub(crate) fn new(message: &'static Message, length: usize, source: I) -> Self {
+        Self {
+            encoder: Encoder::new(message, length),
+            source,
+            input: Bytes::new(),
+        }
+    }
+
+    pub(crate) fn is_finished(&self) -> bool {
+        self.encoder.stack.is_empty()
+    }
+
+    /// The next chunk, which is empty only if the message was finished before.
+    pub(crate) fn next_chunk(&mut self) -> Result<Bytes, EncodeError> {
+        let expected = self.encoder.remaining.min(CHUNK_BYTES) / 2 * 3;
+        let mut out = Vec::with_capacity(expected + EXTRA_BYTES);
+        loop {
+            let consumed = self.encoder.feed(&self.input, &mut out, CHUNK_BYTES)?;
+            self.input.advance(consumed);
+            if self.is_finished() || out.len() >= CHUNK_BYTES {
+                return Ok(out.into());
+            }
+            let more = self.source.next().ok_or(EncodeError)?;
+            self.input = if self.input.is_empty() {
+                more
+            } else {
+                [&self.input[..], &more[..]].concat().into()
+            };
+        }
+    }
+}
+
+struct Encoder {
+    /// The open objects, outermost first.
+    stack: Vec<Object>,
+    /// Bytes of the whole message that are not yet transcoded.
+    remaining: usize,
+}
+
+impl Encoder {
+    fn new(message: &'static Message, length: usize) -> Self {
+        Self {
+            stack: vec![Object::new(message, 0)],
+            remaining: length,
+        }
+    }
+
+    /// Transcodes fields until `input` has no complete one or `out` reaches `out_bytes`. Returns the bytes consumed.
+    fn feed(
+        &mut self,
+        input: &[u8],
+        out: &mut Vec<u8>,
+        out_bytes: usize,
+    ) -> Result<usize, EncodeError> {
+        let mut consumed = 0;
+        while let Some(object) = self.stack.last_mut() {
+            if self.remaining == object.end {
+                object.close(out);
+                self.stack.pop();
+                continue;
+            }
+            if out.len() >= out_bytes {
+                break;
+            }
+            let mut rest = &input[consumed..];
+            // The second number is the value of a numeric field, or the length of any other.
+            let (Ok(key), Ok(number)) = (decode_varint(&mut rest), decode_varint(&mut rest)) else {
+                break;
+            };
+            let Some(field) = object.fields.iter().find(|field| field.key() == key) else {
+                return Err(EncodeError);
+            };
+            let content = match field.kind {
+                Kind::String | Kind::Bytes => rest.split_off(..number as usize),
+                _ => Some(&[][..]),
+            };
+            let Some(content) = content else { break };
+            let length = input.len() - consumed - rest.len();
+            consumed += length;
+            self.remaining = object.after(self.remaining, length)?;
+            if number == 0 && field.omits_default() {
+                continue;
+            }
+            object.begin_value(field, out);
+            if let Kind::Message(inner) = field.kind {
+                let end = object.after(self.remaining, number as usize)?;
+                self.stack.push(Object::new(inner, end));
+            } else {
+                write_scalar(field.kind, number, content, out);
+            }
+        }
+        Ok(consumed)
+    }
+}
+
+/// A message that is being written.
+struct Object {
+    fields: &'static [Field],
+    /// The value of [`Encoder::remaining`] at its end.
+    end: usize,
+    /// `None` until the opening brace is written.
+    last_field: Option<&'static Field>,
+}
+
+impl Object {
+    fn new(message: &'static Message, end: usize) -> Self {
+        Self {
+            fields: message.0,
+            end,
+            last_field: None,
+        }
+    }
+
+    /// The bytes that remain after `length` more, which must lie within this object.
+    fn after(&self, remaining: usize, length: usize) -> Result<usize, EncodeError> {
+        remaining
+            .checked_sub(length)
+            .filter(|left| *left >= self.end)
+            .ok_or(EncodeError)
+    }
+
+    /// Writes everything between the previous value and a value of `field`.
+    fn begin_value(&mut self, field: &'static Field, out: &mut Vec<u8>) {
+        match self.last_field.replace(field) {
+            None => out.extend_from_slice(b"{\""),
+            Some(last) if last.label != Label::Repeated => out.extend_from_slice(b",\""),
+            Some(last) if last.number == field.number => return out.push(b','),
+            Some(_) => out.extend_from_slice(b"],\""),
+        }
+        out.extend_from_slice(field.name.as_bytes());
+        out.extend_from_slice(b"\":");
+        if field.label == Label::Repeated {
+            out.push(b'[');
+        }
+    }
+
+    fn close(&self, out: &mut Vec<u8>) {
+        match self.last_field {
+            None => out.push(b'{'),
+            Some(last) if last.label == Label::Repeated => out.push(b']'),
+            Some(_) => {}
+        }
+        out.push(b'}');
+    }
+}
+
+fn write_scalar(kind: Kind, number: u64, content: &[u8], out: &mut Vec<u8>) {
+    let mut digits = itoa::Buffer::new();
+    match kind {
+        Kind::Bool if number == 0 => out.extend_from_slice(b"false"),
+        Kind::Bool => out.extend_from_slice(b"true"),
+        // 64-bit integers are strings, because JavaScript would round them.
+        Kind::Int64 => write_quoted(digits.format(number.cast_signed()), out),
+        Kind::Uint64 => write_quoted(digits.format(number), out),
+        Kind::Uint32 => out.extend_from_slice(digits.format(number as u32).as_bytes()),
+        Kind::Enum(values) => match values.iter().find(|(_, known)| *known == number as i32) {
+            Some((name, _)) => write_quoted(name, out),
+            None => out.extend_from_slice(digits.format(number as i32).as_bytes()),
+        },
+        Kind::String => {
+            out.extend_from_slice(json_string(&String::from_utf8_lossy(content)).as_bytes());
+        }
+        Kind::Bytes => {
+            out.push(b'"');
+            encode_base64(content, out);
+            out.push(b'"');
+        }
+        Kind::Message(_) => unreachable!("messages are written from the stack"),
+    }
+}
+
+fn write_quoted(text: &str, out: &mut Vec<u8>) {
+    out.push(b'"');
+    out.extend_from_slice(text.as_bytes());
+    out.push(b'"');
+}

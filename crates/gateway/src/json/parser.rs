@@ -1,0 +1,234 @@
+//! The JSON grammar (RFC 8259), with the error texts of Go's `encoding/json`.
+
+/// Deepest nesting of objects and arrays. It admits every transaction that the services accept, and stays below the
+/// recursion limit of their protobuf decoder.
+pub(super) const DEPTH_MAX: usize = 128;
+
+/// Why a JSON text is not a valid request. The text is meant for the client.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct DecodeError(pub(super) String);
+
+pub(super) type Result<T> = std::result::Result<T, DecodeError>;
+
+/// A scalar, or the opening bracket of an object or array.
+#[derive(Clone, Copy)]
+pub(super) struct Token<'a> {
+    pub(super) kind: TokenKind,
+    /// The token as written, with quotes.
+    pub(super) raw: &'a [u8],
+    pub(super) offset: usize,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum TokenKind {
+    Object,
+    Array,
+    String,
+    Number,
+    Bool(bool),
+    Null,
+}
+
+/// A pull parser. After an opening bracket, call [`Parser::key`] or [`Parser::element`] until it returns `None`.
+pub(super) struct Parser<'a> {
+    text: &'a [u8],
+    offset: usize,
+    depth: usize,
+    /// The last token was an opening bracket, so no comma is due.
+    is_first: bool,
+}
+
+impl<'a> Parser<'a> {
+    pub(super) fn new(text: &'a [u8]) -> Self {
+        Self {
+            text,
+            offset: 0,
+            depth: 0,
+            is_first: false,
+        }
+    }
+
+    /// Reads the first token of a value.
+    pub(super) fn value(&mut self) -> Result<Token<'a>> {
+        self.skip_whitespace();
+        let offset = self.offset;
+        let kind = match self.peek() {
+            Some(b'{') => self.open(TokenKind::Object),
+            Some(b'[') => self.open(TokenKind::Array),
+            Some(b'"') => self.string(),
+            Some(b'-' | b'0'..=b'9') => self.number(),
+            Some(b't') => self.literal("true", TokenKind::Bool(true)),
+            Some(b'f') => self.literal("false", TokenKind::Bool(false)),
+            Some(b'n') => self.literal("null", TokenKind::Null),
+            _ => Err(self.unexpected("looking for beginning of value")),
+        }?;
+        let raw = &self.text[offset..self.offset];
+        Ok(Token { kind, raw, offset })
+    }
+
+    /// Reads the next key of an object and its colon, or the end of the object.
+    pub(super) fn key(&mut self) -> Result<Option<Token<'a>>> {
+        if !self.has_next(b'}', "after object key:value pair")? {
+            return Ok(None);
+        }
+        self.skip_whitespace();
+        if self.peek() != Some(b'"') {
+            return Err(self.unexpected("looking for beginning of object key string"));
+        }
+        let key = self.value()?;
+        self.skip_whitespace();
+        self.require(b":", "after object key")?;
+        Ok(Some(key))
+    }
+
+    /// Reads the first token of the next element of an array, or the end of the array.
+    pub(super) fn element(&mut self) -> Result<Option<Token<'a>>> {
+        let has_next = self.has_next(b']', "after array element")?;
+        has_next.then(|| self.value()).transpose()
+    }
+
+    /// Reads the rest of the value that starts with `token`.
+    pub(super) fn skip(&mut self, token: Token<'a>) -> Result<()> {
+        match token.kind {
+            TokenKind::Object => {
+                while self.key()?.is_some() {
+                    let value = self.value()?;
+                    self.skip(value)?;
+                }
+            }
+            TokenKind::Array => {
+                while let Some(element) = self.element()? {
+                    self.skip(element)?;
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Where a token is, as `(line 1:21)`. Columns count characters.
+    pub(super) fn position(&self, token: Token<'_>) -> String {
+        let before = String::from_utf8_lossy(&self.text[..token.offset]);
+        let line = before.split('\n').count();
+        let column = before.chars().rev().take_while(|c| *c != '\n').count() + 1;
+        format!("(line {line}:{column})")
+    }
+
+    fn open(&mut self, kind: TokenKind) -> Result<TokenKind> {
+        if self.depth == DEPTH_MAX {
+            return Err(DecodeError(format!(
+                "JSON is nested deeper than {DEPTH_MAX} levels"
+            )));
+        }
+        self.depth += 1;
+        self.offset += 1;
+        self.is_first = true;
+        Ok(kind)
+    }
+
+    fn has_next(&mut self, closing: u8, context: &str) -> Result<bool> {
+        let is_first = std::mem::take(&mut self.is_first);
+        self.skip_whitespace();
+        if self.accept(&[closing]) {
+            self.depth -= 1;
+            return Ok(false);
+        }
+        if !is_first {
+            self.require(b",", context)?;
+        }
+        Ok(true)
+    }
+
+    fn string(&mut self) -> Result<TokenKind> {
+        self.offset += 1;
+        loop {
+            self.skip_while(|byte| byte >= b' ' && byte != b'"' && byte != b'\\');
+            if self.accept(b"\"") {
+                return Ok(TokenKind::String);
+            }
+            self.require(b"\\", "in string literal")?;
+            if self.accept(b"u") {
+                for _ in 0..4 {
+                    self.require(
+                        b"0123456789abcdefABCDEF",
+                        "in \\u hexadecimal character escape",
+                    )?;
+                }
+            } else {
+                self.require(b"\"\\/bfnrt", "in string escape code")?;
+            }
+        }
+    }
+
+    fn number(&mut self) -> Result<TokenKind> {
+        self.accept(b"-");
+        if !self.accept(b"0") {
+            self.digits("in numeric literal")?;
+        }
+        if self.accept(b".") {
+            self.digits("after decimal point in numeric literal")?;
+        }
+        if self.accept(b"eE") {
+            self.accept(b"+-");
+            self.digits("in exponent of numeric literal")?;
+        }
+        Ok(TokenKind::Number)
+    }
+
+    fn digits(&mut self, context: &str) -> Result<()> {
+        self.require(b"0123456789", context)?;
+        self.skip_while(|byte| byte.is_ascii_digit());
+        Ok(())
+    }
+
+    fn literal(&mut self, word: &str, kind: TokenKind) -> Result<TokenKind> {
+        for letter in word.bytes() {
+            if !self.accept(&[letter]) {
+                let letter = char::from(letter);
+                return Err(self.unexpected(&format!("in literal {word} (expecting '{letter}')")));
+            }
+        }
+        Ok(kind)
+    }
+
+    fn peek(&self) -> Option<u8> {
+        self.text.get(self.offset).copied()
+    }
+
+    /// Consumes the next byte if it is one of `choices`.
+    fn accept(&mut self, choices: &[u8]) -> bool {
+        let matches = self.peek().is_some_and(|byte| choices.contains(&byte));
+        self.offset += usize::from(matches);
+        matches
+    }
+
+    fn require(&mut self, choices: &[u8], context: &str) -> Result<()> {
+        if self.accept(choices) {
+            Ok(())
+        } else {
+            Err(self.unexpected(context))
+        }
+    }
+
+    fn skip_whitespace(&mut self) {
+        self.skip_while(|byte| matches!(byte, b' ' | b'\t' | b'\r' | b'\n'));
+    }
+
+    fn skip_while(&mut self, matches: impl Fn(u8) -> bool) {
+        let rest = &self.text[self.offset..];
+        self.offset += rest
+            .iter()
+            .position(|byte| !matches(*byte))
+            .unwrap_or(rest.len());
+    }
+
+    #[cold]
+    fn unexpected(&self, context: &str) -> DecodeError {
+        DecodeError(match self.peek() {
+            None => "unexpected EOF".to_owned(),
+            Some(b'"') => format!("invalid character '\"' {context}"),
+            Some(byte) => format!("invalid character '{}' {context}", byte.escape_ascii()),
+        })
+    }
+}

@@ -1,0 +1,102 @@
+//! The values of JSON strings and numbers.
+
+use std::borrow::Cow;
+
+use base64::engine::GeneralPurpose;
+use base64::engine::general_purpose::PAD_INDIFFERENT;
+use base64::{Engine as _, alphabet};
+
+use super::parser::{Parser, TokenKind};
+
+static BASE64: GeneralPurpose = GeneralPurpose::new(
+    &alphabet::STANDARD,
+    PAD_INDIFFERENT.with_decode_allow_trailing_bits(true),
+);
+
+/// The text of a string token, or `None` if it is not Unicode.
+pub(super) fn unquote(raw: &[u8]) -> Option<Cow<'_, str>> {
+    let mut rest = std::str::from_utf8(&raw[1..raw.len() - 1]).ok()?;
+    if !rest.contains('\\') {
+        return Some(rest.into());
+    }
+    let mut text = String::with_capacity(rest.len());
+    while let Some(start) = rest.find('\\') {
+        text.push_str(&rest[..start]);
+        rest = &rest[start..];
+        text.push(unescape(&mut rest)?);
+    }
+    Some((text + rest).into())
+}
+
+/// Consumes one escape sequence, or the two of a surrogate pair.
+fn unescape(rest: &mut &str) -> Option<char> {
+    let character = match rest.as_bytes().get(1)? {
+        b'u' => {
+            let units = std::iter::from_fn(|| {
+                let (digits, after) = rest.strip_prefix("\\u")?.split_at_checked(4)?;
+                *rest = after;
+                u16::from_str_radix(digits, 16).ok()
+            });
+            return char::decode_utf16(units).next()?.ok();
+        }
+        b'b' => '\u{8}',
+        b'f' => '\u{c}',
+        b'n' => '\n',
+        b'r' => '\r',
+        b't' => '\t',
+        other => char::from(*other),
+    };
+    *rest = rest.get(2..)?;
+    Some(character)
+}
+
+/// The exact value of a JSON number such as `12`, `12.0` or `1.2e1`, if it is an integer that fits `T`.
+pub(super) fn integer<T: TryFrom<i128>>(text: &str) -> Option<T> {
+    let token = Parser::new(text.as_bytes()).value().ok()?;
+    if token.kind != TokenKind::Number || token.raw.len() != text.len() {
+        return None;
+    }
+    let value = text.parse().ok().or_else(|| scaled_integer(text))?;
+    T::try_from(value).ok()
+}
+
+fn scaled_integer(number: &str) -> Option<i128> {
+    let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let digits = [whole, fraction].concat();
+    let significant = digits.trim_end_matches('0');
+    if matches!(significant, "" | "-") {
+        return Some(0);
+    }
+    let exponent = i64::from(exponent.parse::<i32>().ok()?);
+    let zeros = u32::try_from(exponent + whole.len() as i64 - significant.len() as i64).ok()?;
+    significant
+        .parse::<i128>()
+        .ok()?
+        .checked_mul(10_i128.checked_pow(zeros)?)
+}
+
+/// Appends the bytes of base64 text in the standard or URL alphabet. Padding and line breaks are optional.
+pub(crate) fn decode_base64(text: &str, out: &mut Vec<u8>) -> Option<()> {
+    let start = out.len();
+    if BASE64.decode_vec(text, out).is_ok() {
+        return Some(());
+    }
+    out.truncate(start);
+    let standard = text.bytes().filter_map(|byte| match byte {
+        b'\r' | b'\n' => None,
+        b'-' => Some(b'+'),
+        b'_' => Some(b'/'),
+        other => Some(other),
+    });
+    BASE64.decode_vec(standard.collect::<Vec<_>>(), out).ok()
+}
+
+/// Appends `bytes` as padded base64 in the standard alphabet.
+pub(super) fn encode_base64(bytes: &[u8], out: &mut Vec<u8>) {
+    let start = out.len();
+    out.resize(start + bytes.len().div_ceil(3) * 4, 0);
+    BASE64
+        .encode_slice(bytes, &mut out[start..])
+        .expect("four characters hold three bytes");
+}

@@ -1,0 +1,55 @@
+//! Finds the boundaries between JSON objects in a body that arrives in chunks.
+
+use bytes::{Buf as _, BytesMut};
+
+/// Splits a byte stream into JSON objects, looking at each byte once. It only counts braces and leaves validation to
+/// [`decode`](super::decode()).
+#[derive(Debug, Default)]
+pub struct Splitter {
+    buffer: BytesMut,
+    /// How much of `buffer` the fields below account for.
+    scanned: usize,
+    depth: usize,
+    in_string: bool,
+    after_backslash: bool,
+}
+
+impl Splitter {
+    /// Adds the next chunk.
+    pub fn push(&mut self, chunk: &[u8]) {
+        self.buffer.extend_from_slice(chunk);
+    }
+
+    /// Takes the next complete object. Text that does not start like an object is returned as far as it has arrived.
+    pub fn take(&mut self) -> Option<BytesMut> {
+        if self.scanned == 0 {
+            // etcd serves a hand-typed request with a stray brace or comma after it.
+            let is_filler = |byte: &&u8| byte.is_ascii_whitespace() || b",}".contains(byte);
+            let filler = self.buffer.iter().take_while(is_filler).count();
+            self.buffer.advance(filler);
+            if *self.buffer.first()? != b'{' {
+                return Some(self.buffer.split());
+            }
+        }
+        while let Some(&byte) = self.buffer.get(self.scanned) {
+            self.scanned += 1;
+            match (byte, self.in_string) {
+                _ if self.after_backslash => self.after_backslash = false,
+                (b'\\', true) => self.after_backslash = true,
+                (b'"', _) => self.in_string = !self.in_string,
+                (b'{', false) => self.depth += 1,
+                (b'}', false) => self.depth -= 1,
+                _ => {}
+            }
+            if self.depth == 0 {
+                return Some(self.buffer.split_to(std::mem::take(&mut self.scanned)));
+            }
+        }
+        None
+    }
+
+    /// The start of an incomplete object, after [`Splitter::take`] has returned `None`.
+    pub(crate) fn incomplete(&self) -> &[u8] {
+        &self.buffer
+    }
+}

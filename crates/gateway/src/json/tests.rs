@@ -1,0 +1,141 @@
+use std::cell::Cell;
+
+use bytes::Bytes;
+use kvorum_proto::etcdserverpb::response_op::Response;
+use kvorum_proto::etcdserverpb::{RangeResponse, ResponseOp, TxnRequest, TxnResponse};
+use kvorum_proto::mvccpb::KeyValue;
+use prost::Message as _;
+
+use super::encode::CHUNK_BYTES;
+use super::parser::DEPTH_MAX;
+use super::scalars::{integer, unquote};
+use super::{Chunks, EncodeError, decode, encode};
+use crate::schema::Route;
+
+fn txn() -> &'static Route {
+    Route::find("/v3/kv/txn").unwrap()
+}
+
+/// The reply to a transaction that has read `keys` keys, and its JSON form.
+fn nested_list(keys: usize) -> (Vec<u8>, String) {
+    let pair = KeyValue {
+        key: "foo".into(),
+        lease: i64::MIN,
+        ..KeyValue::default()
+    };
+    let range = RangeResponse {
+        kvs: vec![pair; keys],
+        more: true,
+        ..RangeResponse::default()
+    };
+    let response = Some(Response::ResponseRange(range));
+    let reply = TxnResponse {
+        responses: vec![ResponseOp { response }, ResponseOp::default()],
+        ..TxnResponse::default()
+    };
+    let pairs = vec![r#"{"key":"Zm9v","lease":"-9223372036854775808"}"#; keys].join(",");
+    let json =
+        format!(r#"{{"responses":[{{"response_range":{{"kvs":[{pairs}],"more":true}}}},{{}}]}}"#);
+    (reply.encode_to_vec(), json)
+}
+
+#[test]
+fn large_replies_are_transcoded_in_bounded_chunks() {
+    let (bytes, expected) = nested_list(10_000);
+    for input_bytes in [1, 7, 4096] {
+        let taken = Cell::new(0);
+        let source = bytes.chunks(input_bytes).map(|chunk| {
+            taken.set(taken.get() + chunk.len());
+            Bytes::copy_from_slice(chunk)
+        });
+        let mut chunks = Chunks::new(txn().response, bytes.len(), source);
+        let mut json = Vec::new();
+        while !chunks.is_finished() {
+            let chunk = chunks.next_chunk().unwrap();
+            assert!((1..CHUNK_BYTES + 100).contains(&chunk.len()));
+            assert!(taken.take() < CHUNK_BYTES, "input is read on demand");
+            json.extend(chunk);
+        }
+        assert!(json == expected.as_bytes(), "{input_bytes}");
+    }
+}
+
+#[test]
+fn truncated_replies_are_errors() {
+    let (bytes, _) = nested_list(2);
+    // The last two bytes are a field of their own.
+    for length in 1..bytes.len() - 2 {
+        let result = encode(txn().response, &bytes[..length], &mut Vec::new());
+        assert_eq!(result, Err(EncodeError), "{length}");
+    }
+}
+
+#[test]
+fn integers_are_exact_in_every_notation() {
+    for (text, expected) in [
+        ("-0.0e99999999999", 0),
+        ("1200e-2", 12),
+        ("-0.012E+3", -12),
+        ("9.223372036854775807e18", i64::MAX),
+        ("-9223372036854775808", i64::MIN),
+    ] {
+        assert_eq!(integer(text), Some(expected), "{text}");
+    }
+    for text in [
+        "",
+        " 1",
+        "1 ",
+        "+1",
+        "01",
+        "1.5",
+        "1e-1",
+        "1e19",
+        "1e2147483647",
+        "0x1",
+    ] {
+        assert_eq!(integer::<i64>(text), None, "{text}");
+    }
+}
+
+#[test]
+fn strings_must_be_unicode() {
+    let text = unquote(br#""a\\u\u00e4\u00e4\ud83d\ude00\/\n""#);
+    assert_eq!(text.as_deref(), Some("a\\uää😀/\n"));
+    for raw in [
+        &br#""\ud83d""#[..],
+        br#""\ude00""#,
+        br#""\ud83d\u0041""#,
+        b"\"\xff\"",
+    ] {
+        assert_eq!(unquote(raw), None);
+    }
+}
+
+#[test]
+fn nesting_is_limited_in_known_and_unknown_fields() {
+    let nested = |open: &str, close: &str, times| {
+        let text = format!("{}{{}}{}", open.repeat(times), close.repeat(times));
+        decode(txn().request, text.as_bytes())
+    };
+    let transactions = |times| nested(r#"{"success":[{"request_txn":"#, "}]}", times);
+    let deepest = transactions(DEPTH_MAX / 3).unwrap();
+    assert!(TxnRequest::decode(&deepest[..]).is_ok());
+    assert_eq!(nested(r#"{"x":"#, "}", DEPTH_MAX - 1), Ok(Vec::new()));
+    for result in [
+        transactions(DEPTH_MAX / 3 + 1),
+        nested(r#"{"x":"#, "}", DEPTH_MAX),
+        nested("[", "]", 100_000),
+    ] {
+        assert_eq!(
+            result.unwrap_err().0,
+            "JSON is nested deeper than 128 levels"
+        );
+    }
+}
+
+#[test]
+fn errors_repeat_only_the_start_of_a_long_value() {
+    let text = format!(r#"{{"success":"{}"}}"#, "x".repeat(10_000));
+    let error = decode(txn().request, text.as_bytes()).unwrap_err().0;
+    assert!(error.len() < 400 && error.ends_with("xxx..."), "{error}");
+}

@@ -1,0 +1,107 @@
+//! Finds the route or file that a request asks for.
+
+use kvorum_transport::{Code, HttpRequest, HttpResponse, Status, answers};
+
+use crate::responses;
+use crate::schema::Route;
+
+const OPENAPI_FILES: [(&str, &str); 3] = [
+    (
+        "/v3/openapi/rpc.swagger.json",
+        include_str!("generated/rpc.swagger.json"),
+    ),
+    (
+        "/v3/openapi/v3election.swagger.json",
+        include_str!("generated/v3election.swagger.json"),
+    ),
+    (
+        "/v3/openapi/v3lock.swagger.json",
+        include_str!("generated/v3lock.swagger.json"),
+    ),
+];
+
+pub(crate) fn is_gateway_path(path: &str) -> bool {
+    let path = path.trim_start_matches('/');
+    path.starts_with("v3/") || path.starts_with("v3beta/") || path == "v3"
+}
+
+/// The route for a path as a client may write it.
+pub(crate) fn route(path: &str) -> Result<&'static Route, Status> {
+    Route::find(path)
+        .or_else(|| Route::find(&percent_decode(path)?.replacen("/v3beta/", "/v3/", 1)))
+        .ok_or_else(|| Status::new(Code::NotFound, "Not Found"))
+}
+
+/// The route that an HTTP request calls, or else its complete response: a file, a redirect or an error.
+pub(crate) fn resolve(request: &HttpRequest) -> Result<&'static Route, HttpResponse> {
+    match route(&request.path) {
+        Ok(route) if is_post(request) => Ok(route),
+        Ok(_) => Err(responses::error(&Status::new(
+            Code::Unimplemented,
+            "Method Not Allowed",
+        ))),
+        Err(not_found) => Err(openapi_file(request)
+            .or_else(|| redirect(request))
+            .unwrap_or_else(|| responses::error(&not_found))),
+    }
+}
+
+/// Forms may name another method in a header.
+fn is_post(request: &HttpRequest) -> bool {
+    let is_overridden = request
+        .header("x-http-method-override")
+        .is_some_and(|method| {
+            !method.eq_ignore_ascii_case("POST")
+                && request.header("content-type") == Some("application/x-www-form-urlencoded")
+        });
+    request.method == "POST" && !is_overridden
+}
+
+fn openapi_file(request: &HttpRequest) -> Option<HttpResponse> {
+    let (_, content) = OPENAPI_FILES
+        .into_iter()
+        .find(|(path, _)| *path == request.path)?;
+    Some(match request.method.as_str() {
+        "GET" | "HEAD" => answers::ok(responses::JSON, content),
+        _ => answers::method_not_allowed("GET, HEAD"),
+    })
+}
+
+/// Redirects a path with doubled slashes or dot segments to its clean form, if that is in the gateway too.
+fn redirect(request: &HttpRequest) -> Option<HttpResponse> {
+    let mut segments = Vec::new();
+    for segment in request.path.split('/') {
+        match segment {
+            "" | "." => {}
+            ".." => _ = segments.pop(),
+            _ => segments.push(segment),
+        }
+    }
+    let mut location = format!("/{}", segments.join("/"));
+    if request.path.ends_with('/') || location == "/v3" {
+        location.push('/');
+    }
+    if location == request.path || !is_gateway_path(&location) {
+        return None;
+    }
+    if !request.query.is_empty() {
+        location = format!("{location}?{}", request.query);
+    }
+    Some(HttpResponse {
+        status: 307,
+        headers: vec![("Location", location)],
+        body: "".into(),
+    })
+}
+
+/// Decodes a path well enough to compare it with routes, which are ASCII.
+fn percent_decode(path: &str) -> Option<String> {
+    let mut parts = path.split('%');
+    let mut decoded = parts.next()?.to_owned();
+    for part in parts {
+        let (digits, rest) = part.split_at_checked(2)?;
+        decoded.push(u8::from_str_radix(digits, 16).ok()?.into());
+        decoded.push_str(rest);
+    }
+    Some(decoded)
+}

@@ -1,0 +1,114 @@
+//! Turns replies and errors into HTTP responses.
+
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use kvorum_transport::answers::{self, json_string};
+use kvorum_transport::{AnswerBody, Body, BodyPieces, Code, HttpAnswer, HttpResponse, Status};
+
+use crate::json::{self, Chunks, EncodeError};
+use crate::schema::Message;
+
+pub(crate) const JSON: &str = "application/json";
+
+pub(crate) fn success(body: AnswerBody) -> HttpAnswer {
+    HttpAnswer {
+        status: 200,
+        headers: vec![
+            ("Content-Type", JSON.to_owned()),
+            ("Grpc-Metadata-Content-Type", "application/grpc".to_owned()),
+        ],
+        body,
+    }
+}
+
+/// The response to a unary call. A large one is transcoded as the client reads it.
+pub(crate) fn unary(message: &'static Message, reply: Body) -> Result<HttpAnswer, Status> {
+    let (length, source) = reply.into_chunks();
+    let mut rest = Chunks::new(message, length, source);
+    let first = rest.next_chunk().map_err(internal)?;
+    Ok(success(if rest.is_finished() {
+        AnswerBody::Whole(first)
+    } else {
+        AnswerBody::Pieces(Box::new(LargeReply {
+            first: Some(first),
+            rest,
+        }))
+    }))
+}
+
+struct LargeReply<I> {
+    first: Option<Bytes>,
+    rest: Chunks<I>,
+}
+
+impl<I: Iterator<Item = Bytes> + Send + 'static> BodyPieces for LargeReply<I> {
+    fn poll_piece(&mut self, _: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        if self.first.is_some() || self.rest.is_finished() {
+            return Poll::Ready(self.first.take());
+        }
+        // After an error the JSON stays unfinished, so the client cannot mistake it for the whole reply.
+        Poll::Ready(self.rest.next_chunk().map_err(internal).ok())
+    }
+}
+
+/// One message of a stream.
+pub(crate) fn result_line(message: &'static Message, reply: &[u8]) -> Result<Bytes, Status> {
+    let mut line = br#"{"result":"#.to_vec();
+    json::encode(message, reply, &mut line).map_err(internal)?;
+    line.extend_from_slice(b"}\n");
+    Ok(line.into())
+}
+
+/// The last line of a failed stream.
+pub(crate) fn error_line(status: &Status) -> Bytes {
+    format!("{{\"error\":{}}}\n", status_json(status)).into()
+}
+
+/// The response to a stream that failed before its first message.
+pub(crate) fn stream_error(status: &Status) -> HttpResponse {
+    HttpResponse {
+        body: error_line(status),
+        ..error(status)
+    }
+}
+
+/// The response to a failed request.
+pub(crate) fn error(status: &Status) -> HttpResponse {
+    let mut response = answers::ok(JSON, status_json(status));
+    response.status = http_status(status.code());
+    if status.code() == Code::Unauthenticated {
+        response
+            .headers
+            .push(("WWW-Authenticate", status.message().to_owned()));
+    }
+    response
+}
+
+fn status_json(status: &Status) -> String {
+    let (code, message) = (status.code().number(), json_string(status.message()));
+    format!(r#"{{"code":{code},"message":{message}}}"#)
+}
+
+fn internal(error: EncodeError) -> Status {
+    tracing::error!(%error, "failed to encode a reply as JSON");
+    Status::new(Code::Internal, error.to_string())
+}
+
+/// Source: grpc-gateway v2.29.0 `runtime/errors.go`, `HTTPStatusFromCode`.
+fn http_status(code: Code) -> u16 {
+    match code {
+        Code::Ok => 200,
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => 400,
+        Code::Unauthenticated => 401,
+        Code::PermissionDenied => 403,
+        Code::NotFound => 404,
+        Code::AlreadyExists | Code::Aborted => 409,
+        Code::ResourceExhausted => 429,
+        Code::Canceled => 499,
+        Code::Unknown | Code::Internal | Code::DataLoss => 500,
+        Code::Unimplemented => 501,
+        Code::Unavailable => 503,
+        Code::DeadlineExceeded => 504,
+    }
+}

@@ -1,0 +1,117 @@
+//! Streaming calls: requests from the body, one line per reply.
+//!
+//! A call advances only while the transport asks for its next line. A client that stops reading therefore stops its own
+//! requests too, and the service sees the same back pressure as over gRPC.
+
+use std::future::ready;
+use std::pin::Pin;
+use std::task::{self, Context, Poll};
+
+use bytes::Bytes;
+use kvorum_transport::{
+    AnswerBody, BodyPieces, Code, HttpAnswer, Status, StreamEvent, StreamingCall,
+};
+
+use crate::requests::Requests;
+use crate::responses;
+use crate::schema::Route;
+
+const WATCH: &str = "/etcdserverpb.Watch/Watch";
+
+const EMPTY_WATCH: &str =
+    r#"no watch request in the body; expected {"create_request":{"key":"BASE64"}}"#;
+
+/// Responds once the call has its first reply, so that an early error gets its own HTTP status. `requests` is `None`
+/// if the call has its only request already.
+pub(crate) async fn respond(
+    route: &'static Route,
+    call: StreamingCall,
+    requests: Option<Requests>,
+) -> HttpAnswer {
+    let mut stream = Box::new(Stream {
+        route,
+        call,
+        requests,
+        accepts_requests: true,
+        needs_request: route.method == WATCH,
+    });
+    match stream.next_line().await {
+        Err(status) => responses::stream_error(&status).into(),
+        first => {
+            let lines = Lines(Some(Box::pin(ready((first, stream)))));
+            responses::success(AnswerBody::Pieces(Box::new(lines)))
+        }
+    }
+}
+
+/// `None` is the regular end of a stream.
+type Line = Result<Option<Bytes>, Status>;
+
+struct Stream {
+    route: &'static Route,
+    call: StreamingCall,
+    /// `None` after the last request.
+    requests: Option<Requests>,
+    accepts_requests: bool,
+    /// This is a watch before its first request. The service would ignore an empty one and stay silent forever.
+    needs_request: bool,
+}
+
+impl Stream {
+    async fn next_line(&mut self) -> Line {
+        loop {
+            let event = match &mut self.requests {
+                Some(requests) if self.accepts_requests => tokio::select! {
+                    biased;
+                    event = self.call.next() => event,
+                    request = requests.next() => {
+                        self.forward(request?)?;
+                        // One chunk may hold thousands of requests.
+                        tokio::task::coop::consume_budget().await;
+                        continue;
+                    }
+                },
+                _ => self.call.next().await,
+            };
+            match event {
+                StreamEvent::Reply(reply) => {
+                    return responses::result_line(self.route.response, &reply).map(Some);
+                }
+                StreamEvent::Ready => self.accepts_requests = true,
+                StreamEvent::End(result) => return result.map(|()| None),
+            }
+        }
+    }
+
+    fn forward(&mut self, request: Option<Bytes>) -> Result<(), Status> {
+        if std::mem::take(&mut self.needs_request) && request.as_ref().is_none_or(Bytes::is_empty) {
+            return Err(Status::new(Code::InvalidArgument, EMPTY_WATCH));
+        }
+        if let Some(request) = request {
+            self.accepts_requests = self.call.send(request);
+        } else {
+            self.requests = None;
+            self.call.finish();
+        }
+        Ok(())
+    }
+}
+
+type NextLine = Pin<Box<dyn Future<Output = (Line, Box<Stream>)> + Send>>;
+
+/// The body of a stream. Each line is exactly one HTTP chunk, because clients such as etcd3gw parse chunks, not lines.
+struct Lines(Option<NextLine>);
+
+impl BodyPieces for Lines {
+    fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        let Some(next) = &mut self.0 else {
+            return Poll::Ready(None);
+        };
+        let (line, mut stream) = task::ready!(next.as_mut().poll(cx));
+        self.0 = match line {
+            Ok(Some(_)) => Some(Box::pin(async move { (stream.next_line().await, stream) })),
+            Ok(None) | Err(_) => None,
+        };
+        Poll::Ready(line.unwrap_or_else(|status| Some(responses::error_line(&status))))
+    }
+}

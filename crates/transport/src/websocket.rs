@@ -1,0 +1,178 @@
+//! WebSocket (RFC 6455) as a carrier for one HTTP exchange.
+//!
+//! The client's messages form the request body, and each line of the response body becomes a text message. The server
+//! closes the socket when the response ends.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::{SplitSink, SplitStream};
+use futures_util::{SinkExt as _, StreamExt as _};
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
+use tokio::sync::mpsc;
+use tokio_tungstenite::WebSocketStream;
+use tungstenite::handshake::derive_accept_key;
+use tungstenite::protocol::frame::Frame;
+use tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
+use tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
+use tungstenite::{Error, Message};
+
+use super::http_body::WebSocketSession;
+use super::{AnswerBody, BodyPieces, HttpAnswer, HttpBody, HttpRequest, answers};
+
+/// Longer messages are sent in fragments.
+const FRAGMENT_BYTES_MAX: usize = 1 << 20;
+
+/// Initial size of the read buffer, which every idle socket keeps.
+const READ_BUFFER_BYTES: usize = 4096;
+
+/// How long a client may take to confirm the close.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+type Socket = WebSocketStream<TokioIo<Upgraded>>;
+
+/// Whether a request asks for a WebSocket.
+#[must_use]
+pub fn is_requested(request: &HttpRequest) -> bool {
+    let lists = |name, token| {
+        let mut items = request.header(name).unwrap_or("").split(',');
+        items.any(|item| item.trim().eq_ignore_ascii_case(token))
+    };
+    request.method == "GET" && lists("upgrade", "websocket") && lists("connection", "upgrade")
+}
+
+/// Answers a handshake. After the upgrade, `respond` gets the client's messages, each of at most `message_bytes_max`.
+pub fn accept<F: Future<Output = AnswerBody> + Send + 'static>(
+    request: &HttpRequest,
+    message_bytes_max: usize,
+    respond: impl FnOnce(HttpBody) -> F + Send + 'static,
+) -> HttpAnswer {
+    let version = request.header("sec-websocket-version");
+    let (Some("13"), Some(key)) = (version, request.header("sec-websocket-key")) else {
+        let text = "a WebSocket handshake needs Sec-WebSocket-Key and Sec-WebSocket-Version: 13";
+        let mut refusal = answers::error(400, text);
+        refusal
+            .headers
+            .push(("Sec-WebSocket-Version", "13".to_owned()));
+        return refusal.into();
+    };
+    HttpAnswer {
+        status: 101,
+        headers: vec![
+            ("Connection", "Upgrade".to_owned()),
+            ("Upgrade", "websocket".to_owned()),
+            ("Sec-WebSocket-Accept", derive_accept_key(key.as_bytes())),
+        ],
+        body: AnswerBody::WebSocket(WebSocketSession {
+            message_bytes_max,
+            respond: Box::new(|body| Box::pin(respond(body))),
+        }),
+    }
+}
+
+/// Runs a session until its response ends or the client leaves.
+pub(super) async fn serve(io: Upgraded, session: WebSocketSession) {
+    let config = WebSocketConfig::default()
+        .read_buffer_size(READ_BUFFER_BYTES)
+        .write_buffer_size(0)
+        // Also bounds the pongs for a client that pings and never reads.
+        .max_write_buffer_size(2 * FRAGMENT_BYTES_MAX)
+        .max_message_size(Some(session.message_bytes_max))
+        .max_frame_size(Some(session.message_bytes_max));
+    let socket = Socket::from_raw_socket(TokioIo::new(io), Role::Server, Some(config)).await;
+    let (sink, stream) = socket.split();
+    let mut writer = Writer {
+        sink,
+        is_mid_message: false,
+    };
+    let (sender, receiver) = mpsc::channel(1);
+    let response = (session.respond)(HttpBody::from_pieces(Messages(receiver)));
+    let mut reading = pin!(read(stream, sender));
+    let (code, is_reading) = tokio::select! {
+        code = &mut reading => (code, false),
+        _ = async { writer.send_body(response.await).await } => (CloseCode::Normal, true),
+    };
+    let close = async {
+        let reason = "".into();
+        let frame = Message::Close(Some(CloseFrame { code, reason }));
+        // Closing a socket with unread data could destroy the last messages.
+        if writer.sink.send(frame).await.is_ok() && is_reading {
+            reading.await;
+        }
+    };
+    let _ = tokio::time::timeout(CLOSE_TIMEOUT, close).await;
+}
+
+/// Forwards the client's messages and returns the reason why they ended. The library answers pings meanwhile.
+async fn read(mut stream: SplitStream<Socket>, body: mpsc::Sender<Bytes>) -> CloseCode {
+    while let Some(message) = stream.next().await {
+        match message {
+            Ok(message @ (Message::Text(_) | Message::Binary(_))) if !message.is_empty() => {
+                // The handler drops the body once it has all that it needs.
+                let _ = body.send(message.into_data()).await;
+            }
+            Ok(_) => {}
+            Err(Error::Capacity(_)) => return CloseCode::Size,
+            Err(_) => return CloseCode::Protocol,
+        }
+    }
+    CloseCode::Normal
+}
+
+struct Messages(mpsc::Receiver<Bytes>);
+
+impl BodyPieces for Messages {
+    fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        self.0.poll_recv(cx)
+    }
+}
+
+struct Writer {
+    sink: SplitSink<Socket, Message>,
+    is_mid_message: bool,
+}
+
+impl Writer {
+    /// Sends a body in which line feeds occur only at the end of a chunk.
+    async fn send_body(&mut self, body: AnswerBody) -> Result<(), Error> {
+        match body {
+            AnswerBody::Whole(text) => self.send(text, true).await,
+            AnswerBody::Pieces(mut pieces) => {
+                while let Some(text) = poll_fn(|cx| pieces.poll_piece(cx)).await {
+                    let ends_line = text.ends_with(b"\n");
+                    self.send(text, ends_line).await?;
+                }
+                if self.is_mid_message {
+                    self.send(Bytes::new(), true).await?;
+                }
+                Ok(())
+            }
+            AnswerBody::WebSocket(_) => Ok(()),
+        }
+    }
+
+    async fn send(&mut self, mut text: Bytes, ends_message: bool) -> Result<(), Error> {
+        if text.ends_with(b"\n") {
+            text.truncate(text.len() - 1);
+        }
+        loop {
+            let fragment = text.split_to(text.len().min(FRAGMENT_BYTES_MAX));
+            let kind = if self.is_mid_message {
+                Data::Continue
+            } else {
+                Data::Text
+            };
+            let is_final = ends_message && text.is_empty();
+            self.is_mid_message = !is_final;
+            let frame = Frame::message(fragment, OpCode::Data(kind), is_final);
+            self.sink.send(Message::Frame(frame)).await?;
+            if text.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+}

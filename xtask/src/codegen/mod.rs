@@ -1,0 +1,64 @@
+//! Generates the wire types of `crates/proto`, and the tables and OpenAPI files of `crates/gateway`, from `proto/*.proto`.
+//!
+//! The generated files are committed, so that a build needs neither a protobuf compiler nor the
+//! generator; `check` fails where they differ from what the generator writes.
+
+mod api;
+mod openapi;
+mod tables;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail};
+use protox::prost_reflect::DescriptorPool;
+
+use crate::root;
+
+const TYPES: &str = "crates/proto/src/generated";
+const GATEWAY: &str = "crates/gateway/src/generated";
+
+/// Writes the generated files into the source tree.
+pub(crate) fn write() -> Result<()> {
+    generate(&root())
+}
+
+/// Fails when the committed files are not what the generator writes.
+pub(crate) fn check() -> Result<()> {
+    let fresh = root().join("target/codegen-check");
+    generate(&fresh)?;
+    for folder in [TYPES, GATEWAY] {
+        for entry in fs::read_dir(fresh.join(folder))? {
+            let path = Path::new(folder).join(entry?.file_name());
+            if fs::read(fresh.join(&path))? != fs::read(root().join(&path)).unwrap_or_default() {
+                bail!("{} is stale: run `cargo xtask codegen`", path.display());
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Writes all files into the source tree at `tree`.
+fn generate(tree: &Path) -> Result<()> {
+    let protos = root().join("proto");
+    let mut files: Vec<PathBuf> = fs::read_dir(&protos)?
+        .map(|entry| entry.map(|entry| entry.path()))
+        .collect::<Result<_, _>>()?;
+    files.sort();
+    let descriptors = protox::compile(&files, [&protos]).context("compile proto/*.proto")?;
+    let (types, gateway) = (tree.join(TYPES), tree.join(GATEWAY));
+    fs::create_dir_all(&types)?;
+    fs::create_dir_all(&gateway)?;
+    let routes = api::routes(&DescriptorPool::from_file_descriptor_set(
+        descriptors.clone(),
+    )?);
+    fs::write(gateway.join("schema.rs"), tables::render(&routes)?)?;
+    for (name, document) in openapi::documents(&routes)? {
+        fs::write(gateway.join(name), format!("{document:#}\n"))?;
+    }
+    prost_build::Config::new()
+        .bytes(["."])
+        .out_dir(types)
+        .compile_fds(descriptors)
+        .context("generate Rust from proto/*.proto")
+}

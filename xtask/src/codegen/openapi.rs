@@ -1,0 +1,151 @@
+//! Writes the OpenAPI 2.0 files of the gateway, one for each protobuf file with services.
+//!
+//! Files, operations and definitions are named as grpc-gateway names them, so that generated clients look like those
+//! made for etcd.
+
+use anyhow::{Result, bail};
+use protox::prost_reflect::{FieldDescriptor, Kind};
+use serde_json::{Value, json};
+
+use super::api::{self, Route};
+
+/// The names and contents of the files.
+pub(super) fn documents(routes: &[Route]) -> Result<Vec<(String, Value)>> {
+    let file = |route: &Route| route.method.parent_file();
+    let groups = routes.chunk_by(|a, b| file(a) == file(b));
+    groups
+        .map(|routes| {
+            let name = file(&routes[0]).name().replace(".proto", "");
+            Ok((format!("{name}.swagger.json"), document(&name, routes)?))
+        })
+        .collect()
+}
+
+fn document(name: &str, routes: &[Route]) -> Result<Value> {
+    let mut paths = json!({});
+    for route in routes {
+        for (index, path) in route.paths.iter().enumerate() {
+            paths[path] = json!({ "post": operation(route, index) });
+        }
+    }
+    Ok(json!({
+        "swagger": "2.0",
+        "info": { "title": format!("Kvorum: {name}"), "version": "3" },
+        "consumes": ["application/json"],
+        "produces": ["application/json"],
+        "securityDefinitions": {
+            "ApiKey": {
+                "type": "apiKey",
+                "in": "header",
+                "name": "Authorization",
+                "description": "A token from /v3/auth/authenticate, if authentication is on.",
+            },
+        },
+        "security": [{ "ApiKey": [] }, {}],
+        "paths": paths,
+        "definitions": definitions(routes)?,
+    }))
+}
+
+/// The operation for the route's path number `index`.
+fn operation(route: &Route, index: usize) -> Value {
+    let (method, service) = (&route.method, route.method.parent_service().name());
+    let mut id = format!("{service}_{}", method.name());
+    if index > 0 {
+        id += &(index + 1).to_string();
+    }
+    let (result, error) = (
+        reference(method.output().full_name()),
+        reference("rpc.Status"),
+    );
+    let responses = if method.is_server_streaming() {
+        let line = json!({ "type": "object", "properties": { "result": result, "error": error } });
+        json!({
+            "200": { "description": "One object per line. An error ends the stream.", "schema": line },
+            "default": { "description": "An error before the first result.", "schema": line },
+        })
+    } else {
+        json!({
+            "200": { "description": "Success.", "schema": result },
+            "default": { "description": "An error.", "schema": error },
+        })
+    };
+    let request = reference(method.input().full_name());
+    json!({
+        "operationId": id,
+        "summary": route.summary,
+        "tags": [service],
+        "parameters": [{ "name": "body", "in": "body", "required": true, "schema": request }],
+        "responses": responses,
+    })
+}
+
+fn definitions(routes: &[Route]) -> Result<Value> {
+    let mut definitions = json!({
+        "rpcStatus": {
+            "type": "object",
+            "required": ["code", "message"],
+            "properties": {
+                "code": { "type": "integer", "format": "int32", "description": "gRPC status code." },
+                "message": { "type": "string" },
+            },
+        },
+    });
+    for message in api::messages(routes) {
+        let file = message.parent_file();
+        let mut properties = json!({});
+        for field in message.fields() {
+            properties[field.name()] =
+                describe(property(&field)?, api::comment(&file, field.path()));
+            if let Kind::Enum(inner) = field.kind() {
+                let names: Vec<_> = inner
+                    .values()
+                    .map(|value| value.name().to_owned())
+                    .collect();
+                definitions[definition_name(inner.full_name())] =
+                    json!({ "type": "string", "enum": names, "default": names[0] });
+            }
+        }
+        let schema = json!({ "type": "object", "properties": properties });
+        definitions[definition_name(message.full_name())] =
+            describe(schema, api::comment(&file, message.path()));
+    }
+    Ok(definitions)
+}
+
+fn property(field: &FieldDescriptor) -> Result<Value> {
+    let schema = match field.kind() {
+        Kind::Bool => json!({ "type": "boolean" }),
+        Kind::Int64 => json!({ "type": "string", "format": "int64" }),
+        Kind::Uint64 => json!({ "type": "string", "format": "uint64" }),
+        Kind::Uint32 => json!({ "type": "integer", "format": "int64" }),
+        Kind::String => json!({ "type": "string" }),
+        Kind::Bytes => json!({ "type": "string", "format": "byte" }),
+        Kind::Enum(inner) => reference(inner.full_name()),
+        Kind::Message(inner) => reference(inner.full_name()),
+        other => bail!("{}: no OpenAPI type for {other:?}", field.full_name()),
+    };
+    Ok(if field.is_list() {
+        json!({ "type": "array", "items": schema })
+    } else {
+        schema
+    })
+}
+
+fn describe(mut schema: Value, description: String) -> Value {
+    // A reference may not have siblings.
+    if !description.is_empty() && schema.get("$ref").is_none() {
+        schema["description"] = description.into();
+    }
+    schema
+}
+
+fn reference(full_name: &str) -> Value {
+    json!({ "$ref": format!("#/definitions/{}", definition_name(full_name)) })
+}
+
+/// The last two parts of a name: `etcdserverpbPutRequest`, `RangeRequestSortOrder`.
+fn definition_name(full_name: &str) -> String {
+    let parts: Vec<&str> = full_name.split('.').collect();
+    parts[parts.len().saturating_sub(2)..].concat()
+}
