@@ -84,8 +84,23 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "kvorum-dashboard",
+        &[
+            "kvorum-auth",
+            "kvorum-proto",
+            "kvorum-mvcc",
+            "kvorum-member",
+            "kvorum-client",
+            "kvorum-metrics",
+            "kvorum-config",
+            "kvorum-transport",
+            "kvorum-runtime",
+        ],
+    ),
+    (
         "kvorum-server",
         &[
+            "kvorum-dashboard",
             "kvorum-auth",
             "kvorum-proto",
             "kvorum-mvcc",

@@ -7,6 +7,7 @@ mod arrows;
 mod codegen;
 mod compat;
 mod cycles;
+mod dashboard;
 mod lint;
 mod peers;
 mod planted;
@@ -22,6 +23,7 @@ use std::process::ExitCode;
 const USAGE: &str = "usage: cargo xtask COMMAND
 
   codegen [--check]   generate code and OpenAPI files from proto/*.proto, or check that they are fresh
+  dashboard           lint and type-check the dashboard, and check that its built files are fresh and small
   tidy                arrows between crates, file sizes, left-over markers, COMPAT.md rows
   lint                ruff and mypy on the Python code, gofmt and go vet on the Go code
   peers               fetch and build what the end-to-end tests run against, into target/peers
@@ -43,6 +45,7 @@ fn main() -> ExitCode {
     let outcome = match words.as_slice() {
         ["codegen"] => codegen::write(),
         ["codegen", "--check"] => codegen::check(),
+        ["dashboard"] => dashboard::check(),
         ["tidy"] => tidy::run(),
         ["lint"] => lint::run(),
         ["peers"] => peers::set_up(),

@@ -38,7 +38,7 @@ struct Peer {
     build: fn(&Path) -> Result<()>,
 }
 
-const PEERS: [Peer; 13] = [
+const PEERS: [Peer; 15] = [
     Peer {
         name: "etcd-3.7.1",
         sources: &["go/go.mod", "go/go.sum"],
@@ -73,6 +73,16 @@ const PEERS: [Peer; 13] = [
         name: "faketime",
         sources: &[],
         build: fetch_faketime,
+    },
+    Peer {
+        name: "browser",
+        sources: &["../../dashboard/web/package-lock.json"],
+        build: install_browser,
+    },
+    Peer {
+        name: "promtool",
+        sources: &[],
+        build: fetch_promtool,
     },
     Peer {
         name: "client-go",
@@ -121,7 +131,7 @@ const PEERS: [Peer; 13] = [
     Peer {
         name: "client-node",
         sources: &["node/package.json", "node/package-lock.json"],
-        build: install_node_client,
+        build: |folder| node_packages(folder, &clients().join("node")),
     },
 ];
 
@@ -407,17 +417,37 @@ fn pip(environment: &Path, verb: &str) -> Command {
     command
 }
 
-fn install_node_client(folder: &Path) -> Result<()> {
+fn install_browser(folder: &Path) -> Result<()> {
+    ensure_command("chromium", &["chromium"])?;
+    // It slows down the disk of a member.
+    ensure_command("strace", &["strace"])?;
+    node_packages(folder, &root().join("crates/dashboard/web"))?;
+    let chromium = output(Command::new("sh").args(["-c", "command -v chromium"]))?;
+    Ok(std::os::unix::fs::symlink(
+        chromium.trim(),
+        folder.join("chromium"),
+    )?)
+}
+
+fn fetch_promtool(folder: &Path) -> Result<()> {
+    // It has a package of its own since Debian 13.
+    let unpacked = debian_packages(folder, &["promtool"])
+        .or_else(|_| debian_packages(folder, &["prometheus"]))?;
+    fs::rename(unpacked.join("usr/bin/promtool"), folder.join("promtool"))?;
+    Ok(fs::remove_dir_all(unpacked)?)
+}
+
+fn node_packages(folder: &Path, source: &Path) -> Result<()> {
     ensure_command("npm", &["nodejs", "npm"])?;
     for file in ["package.json", "package-lock.json"] {
-        fs::copy(clients().join("node").join(file), folder.join(file))?;
+        fs::copy(source.join(file), folder.join(file))?;
     }
     run(Command::new("npm")
         .current_dir(folder)
         .args(["ci", "--ignore-scripts", "--no-audit"]))
 }
 
-fn ensure_command(command: &str, packages: &[&str]) -> Result<()> {
+pub(crate) fn ensure_command(command: &str, packages: &[&str]) -> Result<()> {
     if exists(command) {
         Ok(())
     } else {

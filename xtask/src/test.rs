@@ -81,6 +81,10 @@ const STAGES: &[Stage] = &[
         ),
     },
     Stage {
+        name: "dashboard",
+        work: Work::Cargo(&["xtask", "dashboard"], &[]),
+    },
+    Stage {
         name: "build",
         work: Work::Build,
     },

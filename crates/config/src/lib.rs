@@ -21,6 +21,7 @@
 //! (`startEtcdOrProxyV2`).
 
 mod arguments;
+mod changed;
 mod cluster;
 mod duration;
 mod environment;

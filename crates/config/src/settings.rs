@@ -154,6 +154,8 @@ pub struct Config {
     pub kvorum_checkpoint_pause: Span,
     /// Compare the digests of applied entries with the peers.
     pub kvorum_digest: bool,
+    /// Who may open the dashboard: `local`, `on` or `off`.
+    pub kvorum_dashboard: String,
     /// Promote learners that have caught up, while this member leads.
     pub kvorum_promote_learners: bool,
     /// Time between two rounds of the scrub; zero for no scrub.

@@ -17,9 +17,10 @@ use tempfile::TempDir;
 const EXPECTED_FLAGS: &str = include_str!("../testdata/flags-3.7.tsv");
 
 /// Flags that etcd does not have.
-const OWN_FLAGS: [&str; 4] = [
+const OWN_FLAGS: [&str; 5] = [
     "experimental-kvorum-checkpoint-pause",
     "experimental-kvorum-digest",
+    "experimental-kvorum-dashboard",
     "experimental-kvorum-promote-learners",
     "experimental-kvorum-scrub-pause",
 ];

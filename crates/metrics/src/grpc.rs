@@ -98,6 +98,13 @@ impl GrpcMetrics {
         }
     }
 
+    pub(super) fn requests_received(&self) -> u64 {
+        self.methods
+            .iter()
+            .map(|method| method.received.value())
+            .sum()
+    }
+
     pub(super) fn write(&self, writer: &mut TextWriter) {
         let simple: [(_, _, CounterOf); 3] = [
             (

@@ -8,6 +8,7 @@ mod family;
 mod grpc;
 mod method;
 mod process;
+mod slow_calls;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -22,6 +23,7 @@ pub use family::{Family, FamilyValue};
 pub use grpc::{GrpcMetrics, Started};
 pub use method::{Method, MethodKind};
 pub use process::descriptor_limit;
+pub use slow_calls::{SlowCall, SlowCalls};
 pub use table::Table;
 pub use text::CONTENT_TYPE;
 pub use value::{Buckets, Counter, Gauge, Histogram};
@@ -37,6 +39,8 @@ pub struct Metrics {
     received_bytes: Arc<Counter>,
     sent_bytes: Arc<Counter>,
     scrapes: Counter,
+    /// The latest slow calls, which are not part of `/metrics`.
+    pub slow_calls: SlowCalls,
 }
 
 impl Metrics {
@@ -50,6 +54,7 @@ impl Metrics {
             received_bytes: Arc::default(),
             sent_bytes: Arc::default(),
             scrapes: Counter::default(),
+            slow_calls: SlowCalls::default(),
         }
     }
 
@@ -63,6 +68,12 @@ impl Metrics {
             Arc::new(GrpcMetrics::new(methods, self.extensive, received, sent))
         };
         Arc::clone(self.grpc.get_or_init(make))
+    }
+
+    /// The number of gRPC requests received so far.
+    #[must_use]
+    pub fn requests_received(&self) -> u64 {
+        self.grpc.get().map_or(0, |grpc| grpc.requests_received())
     }
 
     /// The text of all metrics, for `/metrics`. Counts as one scrape.

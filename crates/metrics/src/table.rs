@@ -153,10 +153,12 @@ metrics! {
     snap_db_fsync: Histogram in MILLISECONDS_UP => "etcd_snap_db_fsync_duration_seconds", "Time to sync a received snapshot.";
     snap_db_save: Histogram in exponential(0.1, 2.0, 10) => "etcd_snap_db_save_total_duration_seconds", "Time to save a received snapshot.";
     snap_fsync: Histogram in MILLISECONDS_UP => "etcd_snap_fsync_duration_seconds", "Time to sync a raft snapshot file.";
+    append_round_trip: Histogram["To"] in TENTHS_UP => "kvorum_append_round_trip_seconds", "Time from sending entries to a follower until it acknowledges them; sampled on the leader.";
     password_hashes: Counter => "kvorum_auth_password_hashes_total", "Passwords hashed or checked with bcrypt; cached logins do not count.";
     certificate_expiry: Gauge["file"] => "kvorum_certificate_expiry_days", "Days until the first certificate in a file expires; negative afterwards.";
     checkpoint_age: Gauge => "kvorum_checkpoint_age_seconds", "Time since the last checkpoint was durable, or since the start.";
     checkpoint_index: Gauge => "kvorum_checkpoint_index", "Log index that a start would replay from.";
+    commit: Histogram in TENTHS_UP => "kvorum_commit_seconds", "Time from appending an entry until it is committed; sampled on the leader.";
     copied_bytes: Counter => "kvorum_copier_bytes_total", "Bytes that the copier has written.";
     copier_speed: Gauge => "kvorum_copier_speed_bytes_per_second", "How fast the copier may go at present.";
     corruption_checks: Counter["check", "result"] => "kvorum_corruption_checks_total", "Comparisons of hashes with the peers, by check and result.";
@@ -164,6 +166,7 @@ metrics! {
     digest_verified: Gauge => "kvorum_digest_verified_index", "Newest log index for which a peer had the same digest.";
     disk_free: Gauge => "kvorum_disk_free_bytes", "Room on the disk, or the smaller of two, without the reserve.";
     disk_reserve: Gauge => "kvorum_disk_reserve_bytes", "Room set aside for work on a full disk; 0 while it is given up.";
+    heartbeat_round_trip: Histogram["To"] in TENTHS_UP => "kvorum_heartbeat_round_trip_seconds", "Time from sending a heartbeat until the follower responds; sampled on the leader.";
     scrub_bytes: Counter => "kvorum_scrub_bytes_total", "Bytes of state files that were read again to look for damage.";
     scrub_damages: Counter => "kvorum_scrub_damages_total", "Damaged files that were found; a segment ends the process.";
     scrub_last: Gauge => "kvorum_scrub_last_round_timestamp_seconds", "Unix time at which all state files had been read again; 0 before the first round.";

@@ -159,6 +159,20 @@ impl View {
         Some(newest).filter(|newest| !newest.is_tombstone())
     }
 
+    /// The puts and deletes of a key up to a revision, newest first, as far back as the last compaction.
+    pub fn changes_of(&self, key: &[u8], up_to: i64) -> impl Iterator<Item = Change> {
+        let history = self.index.history(key);
+        let floor = move |revision: i64| {
+            history
+                .filter(|_| revision >= self.compacted)?
+                .floor(Revision::end_of(revision))
+        };
+        std::iter::successors(floor(up_to), move |newer| {
+            floor(newer.mod_revision().main - 1)
+        })
+        .filter(|change| !change.is_tombstone() || change.mod_revision().main >= self.compacted)
+    }
+
     /// The pair at a key, at the newest revision.
     ///
     /// # Errors

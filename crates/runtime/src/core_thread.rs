@@ -275,6 +275,9 @@ impl CoreThread {
                 self.core.input(core::Input::ProposeConfChange(change));
             }
             Command::Message { message, room } => {
+                if self.published.is_leader() {
+                    self.published.latency().received(&message, Instant::now());
+                }
                 self.core.input(core::Input::Message(message));
                 drop(room);
             }
@@ -483,8 +486,11 @@ impl CoreThread {
             .metrics()
             .is_learner
             .set(f64::from(u8::from(learner)));
-        self.links
-            .follow(&self.published.read_view().cluster.roster);
+        let roster = &self.published.read_view().cluster.roster;
+        self.links.follow(roster);
+        self.published
+            .latency()
+            .retain(|id| roster.member(id).is_some());
     }
 
     fn broken(&mut self, reason: String) {

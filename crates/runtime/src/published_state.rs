@@ -3,8 +3,8 @@
 //! The core thread writes it after each step of the state machines. Connections, peers and background threads read it
 //! without taking a lock, so a range never waits for a put.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwap;
 use kvorum_auth::Authenticator;
@@ -15,6 +15,8 @@ use kvorum_proto::etcdserverpb::ResponseHeader;
 use kvorum_proto::ids::MemberId;
 
 use super::Identity;
+use super::elections::Elections;
+use super::latency::LeaderLatency;
 use super::watch_thread::WatchHandle;
 use kvorum_metrics::Metrics;
 use kvorum_transport::Body;
@@ -36,6 +38,8 @@ pub struct PublishedState {
     leader: AtomicU64,
     /// Whether linearizable reads need no read index; see [`Leadership::alone`].
     alone: AtomicBool,
+    latency: LeaderLatency,
+    elections: Mutex<Elections>,
 }
 
 impl PublishedState {
@@ -58,6 +62,8 @@ impl PublishedState {
             term: AtomicU64::new(0),
             leader: AtomicU64::new(0),
             alone: AtomicBool::new(false),
+            latency: LeaderLatency::default(),
+            elections: Mutex::new(Elections::new()),
         }
     }
 
@@ -76,6 +82,24 @@ impl PublishedState {
     /// The same metrics, for a thread that keeps them.
     pub(crate) fn shared_metrics(&self) -> &Arc<Metrics> {
         &self.metrics
+    }
+
+    /// How long this member, as leader, waits for its followers.
+    #[must_use]
+    pub fn latency(&self) -> &LeaderLatency {
+        &self.latency
+    }
+
+    /// The recent elections.
+    #[must_use]
+    pub fn elections(&self) -> Elections {
+        self.lock_elections().clone()
+    }
+
+    pub(super) fn lock_elections(&self) -> MutexGuard<'_, Elections> {
+        self.elections
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Identifies callers.

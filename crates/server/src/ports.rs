@@ -13,6 +13,7 @@ use kvorum_api::http::{GatewayPort, HttpOptions, HttpPort, Paths};
 use kvorum_api::v3::Services;
 use kvorum_config::version;
 use kvorum_config::{Config, Url};
+use kvorum_dashboard::Dashboard;
 use kvorum_gateway::Gateway;
 use kvorum_logging::Line;
 use kvorum_metrics::Metrics;
@@ -53,6 +54,8 @@ impl Offer {
 /// Sockets that are taken and not open yet. Connections wait in their backlogs.
 pub(crate) struct Bound {
     listeners: Vec<(Offer, Listener)>,
+    /// Starts with the peer ports, and is shared with the client ports.
+    dashboard: Option<Dashboard>,
 }
 
 /// Takes all sockets of the configuration. `peer_tls` is for peer URLs with https, `security` for all others.
@@ -99,7 +102,10 @@ pub(crate) fn bind(
             listeners.push((offer, listener));
         }
     }
-    Ok(Bound { listeners })
+    Ok(Bound {
+        listeners,
+        dashboard: None,
+    })
 }
 
 fn address(url: &Url) -> Address {
@@ -136,7 +142,11 @@ pub(crate) fn open_to_peers(
         facts,
         Arc::clone(metrics),
     );
-    let port: Arc<dyn HttpHandler> = Arc::new(running.peer_port(Arc::new(common)));
+    let mut port: Arc<dyn HttpHandler> = Arc::new(running.peer_port(Arc::new(common)));
+    bound.dashboard = Dashboard::start(config, &running.member);
+    if let Some(dashboard) = &bound.dashboard {
+        port = dashboard.peer_port(port);
+    }
     let (ours, others): (Vec<_>, Vec<_>) = std::mem::take(&mut bound.listeners)
         .into_iter()
         .partition(|(offer, _)| *offer == Offer::Peers);
@@ -232,13 +242,17 @@ pub(crate) fn open(
             Some(tracer) => tracer.wrap(Arc::clone(&services), &listener.local_address()),
             None => Arc::clone(&services),
         };
-        let (service, handler) = match offer {
+        let (service, mut handler) = match offer {
             Offer::Clients => (Some(grpc()), Some(http(grpc()))),
             Offer::Grpc => (Some(grpc()), None),
             Offer::Http => (None, Some(http(grpc()))),
             Offer::Metrics => (None, Some(Arc::new(pages(Paths::Metrics)) as _)),
             Offer::Peers => continue,
         };
+        if let (Some(dashboard), Offer::Clients | Offer::Http) = (&bound.dashboard, offer) {
+            dashboard.announce(&listener);
+            handler = handler.map(|others| dashboard.client_port(others, grpc(), &gate));
+        }
         listener.offer(service, handler);
         listeners.push(listener);
     }

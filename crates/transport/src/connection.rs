@@ -482,6 +482,17 @@ impl Connection {
             return;
         }
         let response_bytes = result.as_ref().map_or(0, Body::written_bytes);
+        self.shared
+            .settings
+            .metrics
+            .slow_calls
+            .record(kvorum_metrics::SlowCall {
+                at: Instant::now(),
+                method: self.shared.service.methods()[index],
+                duration: spent,
+                response_bytes,
+                code: result.as_ref().map_or_else(Status::code, |_| Code::Ok),
+            });
         tracing::warn!(
             "time spent" = %Span::from(spent),
             remote = self.peer.address,

@@ -53,7 +53,9 @@ impl Gate {
         Arc::new(Gated { service, gate })
     }
 
-    fn is_open(&self) -> bool {
+    /// Whether calls are let through.
+    #[must_use]
+    pub fn is_open(&self) -> bool {
         self.0.is_open.load(Ordering::Acquire)
     }
 

@@ -26,6 +26,19 @@ pub struct HttpRequest {
 }
 
 impl HttpRequest {
+    /// The `Host` header without its port and without the brackets of an IPv6 address.
+    #[must_use]
+    pub fn host_name(&self) -> &str {
+        let host = self.header("host").unwrap_or("");
+        if let Some(rest) = host.strip_prefix('[') {
+            return rest.split(']').next().unwrap_or("");
+        }
+        match host.rsplit_once(':') {
+            Some((name, _)) if !name.contains(':') => name,
+            _ => host,
+        }
+    }
+
     /// The first value of a header; `name` in lower case.
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {

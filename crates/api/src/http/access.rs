@@ -6,7 +6,7 @@ use kvorum_transport::{HttpRequest, HttpResponse, answers};
 
 /// Checks the `Host` header against `--host-whitelist`.
 pub(super) fn check_host(whitelist: &[String], request: &HttpRequest) -> Result<(), HttpResponse> {
-    let host = host_name(request.header("host").unwrap_or(""));
+    let host = request.host_name();
     // The whitelist protects against DNS rebinding, which certificates prevent on their own.
     if request.is_secure || allows(whitelist, host) {
         return Ok(());
@@ -78,17 +78,6 @@ fn allows_origin(origins: &[String], origin: &str) -> bool {
         80
     };
     allows(origins, origin) || allows(origins, &format!("{origin}:{default_port}"))
-}
-
-/// A host without its port and without the brackets of an IPv6 address.
-fn host_name(host: &str) -> &str {
-    if let Some(rest) = host.strip_prefix('[') {
-        return rest.split(']').next().unwrap_or("");
-    }
-    match host.rsplit_once(':') {
-        Some((name, _)) if !name.contains(':') => name,
-        _ => host,
-    }
 }
 
 fn allows(list: &[String], name: &str) -> bool {

@@ -17,13 +17,19 @@ use tracing::{info, warn};
 use super::{CoreThread, StopReason, cluster_log};
 use crate::command::INLINE_COMMANDS_MAX;
 use crate::errors::status;
-use crate::measure;
 use crate::waiters::{Proposed, Waiter};
+use crate::{elections, measure};
 
 impl CoreThread {
     /// Hands out what a step of a machine wants done.
     pub(super) fn carry_out(&mut self, machine: Machine, started: Instant, elapsed: Duration) {
         completion::together(|| self.carry_out_all(started, elapsed));
+        if machine == Machine::Consensus && self.published.is_leader() {
+            let (log, metrics) = (self.core.status(), self.published.metrics());
+            self.published
+                .latency()
+                .log_advanced(log.last, log.committed, started, metrics);
+        }
         if machine == Machine::Apply {
             self.warn_if_slow(elapsed);
         }
@@ -58,7 +64,7 @@ impl CoreThread {
                         then.take(Ok(answer));
                     }
                 }
-                core::Output::Send(message) => self.send(message),
+                core::Output::Send(message) => self.send(message, started + elapsed),
                 core::Output::SendSnapshot {
                     number,
                     message,
@@ -152,6 +158,10 @@ impl CoreThread {
         }
         self.leader = leadership.leader;
         self.heartbeats.reset();
+        self.published.latency().reset(self.settings.tick);
+        self.published
+            .lock_elections()
+            .leader_changed(leadership.leader, leadership.term);
         if leadership.leader != MemberId(0) {
             self.elected = Some(Instant::now());
         }
@@ -203,10 +213,17 @@ impl CoreThread {
     }
 
     /// Hands a message to its peer. Consensus hears once per turn that a peer loses messages.
-    fn send(&mut self, message: Box<raftpb::Message>) {
+    fn send(&mut self, message: Box<raftpb::Message>, now: Instant) {
         let to = MemberId(message.to());
         if message.r#type() == raftpb::MessageType::MsgHeartbeat {
             self.note_heartbeat(to);
+        }
+        if self.published.is_leader() {
+            self.published
+                .latency()
+                .sent(&message, now, self.published.metrics());
+        } else if let Some(candidate) = elections::vote_in(&message) {
+            self.published.lock_elections().vote = Some(candidate);
         }
         if !self.links.send(message) && self.unreachable.insert(to) {
             self.core.input(core::Input::Unreachable(to));

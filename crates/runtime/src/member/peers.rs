@@ -1,5 +1,7 @@
 //! The way from a member to its peers.
 
+use kvorum_proto::ids::MemberId;
+
 use super::Member;
 use crate::peer::{Dialer, Links};
 
@@ -12,6 +14,13 @@ impl Member {
     pub(crate) fn set_links(&self, links: Links) {
         // Called once.
         let _ = self.0.links.set(links);
+    }
+
+    /// Whether the link to a peer works.
+    #[must_use]
+    pub fn reaches(&self, peer: MemberId) -> bool {
+        self.links()
+            .is_some_and(|links| links.active_since(peer).is_some())
     }
 
     /// Opens connections to other members. While this one is starting, it has no TLS settings.

@@ -101,7 +101,7 @@ impl Dialer {
     ///
     /// # Errors
     /// A URL that is none, and those of [`HttpConnection::open`].
-    pub(super) async fn dial(&self, url: &str, limit: Duration) -> io::Result<HttpConnection> {
+    pub async fn dial(&self, url: &str, limit: Duration) -> io::Result<HttpConnection> {
         let invalid = |error| io::Error::new(io::ErrorKind::InvalidInput, format!("{error}"));
         let url = Url::parse(url).map_err(invalid)?;
         let (address, host) = if url.is_unix() {

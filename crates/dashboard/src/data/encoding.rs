@@ -1,0 +1,54 @@
+//! Keys, values and lease IDs in JSON.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use kvorum_mvcc::Record;
+use kvorum_proto::ids::LeaseId;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+/// A list ends once its keys have this size.
+pub(super) const LIST_BYTES_MAX: usize = 1 << 20;
+
+/// Bytes of a value that are shown in a list.
+pub(super) const EXCERPT_BYTES_MAX: usize = 4 << 10;
+
+/// Bytes that arrive in base64.
+#[derive(Default, Deserialize)]
+#[serde(try_from = "String")]
+pub(super) struct Binary(pub(super) Vec<u8>);
+
+impl TryFrom<String> for Binary {
+    type Error = base64::DecodeError;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        STANDARD.decode(text).map(Self)
+    }
+}
+
+pub(super) fn encode(bytes: impl AsRef<[u8]>) -> String {
+    STANDARD.encode(bytes)
+}
+
+/// A lease ID in signed hexadecimal, as `etcdctl` reads it and as it appears in the keys of locks.
+pub(super) fn lease_text(id: LeaseId) -> String {
+    format!(
+        "{}{:x}",
+        if id.0 < 0 { "-" } else { "" },
+        id.0.unsigned_abs()
+    )
+}
+
+/// A put or delete, with its value truncated to `bytes_max`.
+pub(super) fn pair(record: &Record, bytes_max: usize) -> Value {
+    let value = record.value();
+    json!({
+        "key": encode(record.key()),
+        "value": encode(&value[..value.len().min(bytes_max)]),
+        "size": value.len(),
+        "created": record.create_revision(),
+        "modified": record.mod_revision().main,
+        "version": record.version(),
+        "lease": (record.lease().0 != 0).then(|| lease_text(record.lease())),
+    })
+}

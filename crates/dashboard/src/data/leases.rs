@@ -1,0 +1,195 @@
+//! Leases, and the locks and elections that are built on them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use kvorum_member::lease::Grants;
+use kvorum_proto::etcdserverpb::{
+    LeaseLeasesRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+};
+use kvorum_proto::ids::LeaseId;
+use kvorum_transport::Status;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::encoding::{Binary, EXCERPT_BYTES_MAX, encode, lease_text, pair};
+use super::workers::Worker;
+use crate::span::Span;
+use crate::viewer::{LEADER_TIMEOUT, Viewer, refusal};
+
+const PAGE_LEASES_MAX: usize = 100;
+
+/// Keys of one lease that are listed or searched for locks.
+const LEASE_KEYS_MAX: usize = 10;
+
+/// Leases that are searched for locks, and keys that are searched for the holder of one lock.
+const LOCK_SEARCH_MAX: usize = 10_000;
+
+const LOCKS_MAX: usize = 50;
+const LOCK_QUEUE_MAX: usize = 20;
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Query {
+    offset: usize,
+    /// The lock to look for; empty for all.
+    name: Binary,
+}
+
+pub(crate) async fn list(viewer: &Viewer, query: Query) -> Result<Value, Status> {
+    let all: LeaseLeasesResponse = viewer
+        .call("/etcdserverpb.Lease/LeaseLeases", LeaseLeasesRequest {})
+        .await?;
+    // By ID, so that renewals do not move rows between pages.
+    let mut ids: Vec<LeaseId> = all.leases.iter().map(|lease| LeaseId(lease.id)).collect();
+    ids.sort_unstable();
+    let page: Vec<LeaseId> = ids
+        .into_iter()
+        .skip(query.offset)
+        .take(PAGE_LEASES_MAX)
+        .collect();
+    let remaining = remaining_seconds(viewer, page.clone()).await;
+    let grants: Vec<_> = inspect(viewer, move |grants| {
+        let found = page.into_iter().filter_map(|id| {
+            let grant = grants.lease(id)?;
+            let keys: Vec<Bytes> = grant.keys().take(LEASE_KEYS_MAX + 1).cloned().collect();
+            Some((id, grant.ttl_seconds, keys))
+        });
+        found.collect()
+    })
+    .await?;
+    let readable = viewer.readable(&Span::prefix(b"")).ok();
+    let rows = grants.into_iter().map(|(id, granted, mut keys)| {
+        keys.retain(|key| readable.as_ref().is_some_and(|spans| spans.contains(key)));
+        json!({
+            "id": lease_text(id),
+            "granted": granted,
+            "remaining": remaining.get(&id),
+            "keys": keys.iter().take(LEASE_KEYS_MAX).map(encode).collect::<Value>(),
+            "hasMoreKeys": keys.len() > LEASE_KEYS_MAX,
+        })
+    });
+    Ok(
+        json!({ "leases": rows.collect::<Value>(), "total": all.leases.len(), "pageSize": PAGE_LEASES_MAX }),
+    )
+}
+
+/// Finds locks by their keys, `NAME/LEASE`. The oldest key holds the lock and the others wait.
+pub(crate) async fn locks(viewer: &Viewer, worker: &Worker, query: Query) -> Result<Value, Status> {
+    viewer.check_identified()?;
+    let name = &query.name.0[..];
+    let prefixes = if name.is_empty() {
+        let leased = inspect(viewer, leased_keys).await?;
+        leased
+            .iter()
+            .filter_map(|(lease, key)| lock_prefix(key, *lease))
+            .map(<[u8]>::to_vec)
+            .collect()
+    } else {
+        // People type a name with or without the slash that clients append.
+        BTreeSet::from([name.to_vec(), [name, b"/"].concat()])
+    };
+    let locks = worker.run(queues, viewer, prefixes).await?;
+    let holders = locks.iter().map(|(lease, _)| *lease).collect();
+    let remaining = remaining_seconds(viewer, holders).await;
+    let rows = locks.into_iter().map(|(lease, mut lock)| {
+        lock["remaining"] = json!(remaining.get(&lease));
+        lock
+    });
+    Ok(json!({ "locks": rows.collect::<Value>() }))
+}
+
+fn leased_keys(grants: &Grants) -> Vec<(LeaseId, Bytes)> {
+    grants
+        .iter()
+        .take(LOCK_SEARCH_MAX)
+        .flat_map(|(id, grant)| {
+            grant
+                .keys()
+                .take(LEASE_KEYS_MAX)
+                .map(move |key| (id, key.clone()))
+        })
+        .collect()
+}
+
+fn lock_prefix(key: &[u8], lease: LeaseId) -> Option<&[u8]> {
+    key.strip_suffix(lease_text(lease).as_bytes())
+        .filter(|prefix| lease.0 != 0 && prefix.ends_with(b"/"))
+}
+
+/// Each lock with the lease of its holder.
+fn queues(viewer: &Viewer, prefixes: &BTreeSet<Vec<u8>>) -> Result<Vec<(LeaseId, Value)>, Status> {
+    let (view, readable) = (&viewer.view.keys, viewer.readable(&Span::prefix(b""))?);
+    // A part of a queue would show the wrong holder.
+    let spans = prefixes
+        .iter()
+        .map(|prefix| Span::prefix(prefix))
+        .filter(|span| readable.within(span).ranges().first() == Some(span));
+    let mut locks = Vec::new();
+    for span in spans.take(LOCKS_MAX) {
+        let interval = span.interval();
+        let mut keys = view.live_changes(&interval);
+        let mut queue: Vec<_> = keys
+            .by_ref()
+            .take(LOCK_SEARCH_MAX)
+            .filter(|(key, change)| {
+                lock_prefix(&key.to_slice(), change.lease()) == Some(&span.start[..])
+            })
+            .collect();
+        queue.sort_by_key(|(_, change)| change.create_revision());
+        let (Some((_, holder)), None) = (queue.first(), keys.next()) else {
+            continue;
+        };
+        let mut shown = Vec::new();
+        for (key, _) in queue.iter().take(LOCK_QUEUE_MAX) {
+            let record = view.get_at(&key.to_slice(), 0).map_err(refusal)?;
+            shown.extend(record.map(|record| pair(&record, EXCERPT_BYTES_MAX)));
+        }
+        let name = encode(&span.start[..span.start.len() - 1]);
+        locks.push((
+            holder.lease(),
+            json!({ "name": name, "queue": shown, "waiters": queue.len() - 1 }),
+        ));
+    }
+    Ok(locks)
+}
+
+/// Only the leader knows the remaining TTLs. Those that it does not tell in time are left out.
+async fn remaining_seconds(viewer: &Viewer, leases: Vec<LeaseId>) -> BTreeMap<LeaseId, i64> {
+    if !viewer.member.has_leader() {
+        return BTreeMap::new();
+    }
+    let mut calls = JoinSet::new();
+    for id in leases {
+        let viewer = viewer.clone();
+        calls.spawn(async move {
+            let request = LeaseTimeToLiveRequest {
+                id: id.0,
+                keys: false,
+            };
+            let call = viewer.call("/etcdserverpb.Lease/LeaseTimeToLive", request);
+            let reply: LeaseTimeToLiveResponse = timeout(LEADER_TIMEOUT, call).await.ok()?.ok()?;
+            Some((id, reply.ttl.max(0)))
+        });
+    }
+    let mut remaining = BTreeMap::new();
+    while let Some(Ok(found)) = calls.join_next().await {
+        remaining.extend(found);
+    }
+    remaining
+}
+
+/// Views have no leases, so `read` runs on the core thread and must be short.
+async fn inspect<T: Send + 'static>(
+    viewer: &Viewer,
+    read: impl FnOnce(&Grants) -> T + Send + 'static,
+) -> Result<T, Status> {
+    let (sender, receiver) = oneshot::channel();
+    viewer
+        .member
+        .inspect(move |core, _| _ = sender.send(read(core.apply().grants())));
+    receiver.await.map_err(|_| Status::canceled())
+}

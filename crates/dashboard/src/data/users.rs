@@ -1,0 +1,62 @@
+//! Logins, users and roles.
+
+use bytes::Bytes;
+use kvorum_member::auth::Principal;
+use kvorum_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
+use kvorum_transport::Status;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::encoding::encode;
+use crate::viewer::{Viewer, readable_by};
+
+#[derive(Deserialize)]
+pub(crate) struct Login {
+    name: String,
+    password: String,
+}
+
+pub(crate) async fn log_in(
+    viewer: &Viewer,
+    Login { name, password }: Login,
+) -> Result<Value, Status> {
+    let reply: AuthenticateResponse = viewer
+        .call(
+            "/etcdserverpb.Auth/Authenticate",
+            AuthenticateRequest { name, password },
+        )
+        .await?;
+    Ok(json!({ "token": reply.token }))
+}
+
+/// Reads the view, because the RPCs for users and roles write a log entry each and need a quorum.
+pub(crate) fn list(viewer: &Viewer) -> Result<Value, Status> {
+    viewer.check_root()?;
+    let store = &viewer.view.cluster.auth;
+    let user = |name: Bytes| {
+        let text = String::from_utf8_lossy(&name);
+        let roles: Value = store
+            .user(&text)
+            .into_iter()
+            .flat_map(|user| &user.roles)
+            .map(encode)
+            .collect();
+        let readable = readable_by(store, Principal::lasting(&text));
+        let ranges = readable
+            .ranges()
+            .iter()
+            .map(|span| json!({ "key": encode(&span.start), "end": encode(span.range_end()) }));
+        json!({ "name": encode(&name), "roles": roles, "readable": ranges.collect::<Value>() })
+    };
+    let role = |name: Bytes| {
+        let permissions = store
+            .permissions(&String::from_utf8_lossy(&name))
+            .unwrap_or_default();
+        let ranges = permissions.iter().map(|it| json!({ "key": encode(&it.key), "end": encode(&it.range_end), "type": it.perm_type }));
+        json!({ "name": encode(&name), "permissions": ranges.collect::<Value>() })
+    };
+    Ok(json!({
+        "users": store.user_names().into_iter().map(user).collect::<Value>(),
+        "roles": store.role_names().into_iter().map(role).collect::<Value>(),
+    }))
+}

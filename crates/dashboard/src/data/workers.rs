@@ -1,0 +1,40 @@
+//! Runs reads away from the threads that serve clients.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvorum_transport::Status;
+use tokio::sync::Mutex;
+
+use crate::viewer::Viewer;
+
+/// A scan returns after this time and says where to continue.
+pub(super) const SCAN_STEP: Duration = Duration::from_millis(100);
+
+/// However many pages are open, a member runs one lookup and one scan at a time.
+#[derive(Clone, Default)]
+pub(crate) struct Workers {
+    pub(crate) lookups: Worker,
+    pub(crate) scans: Worker,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct Worker(Arc<Mutex<()>>);
+
+impl Worker {
+    pub(crate) async fn run<Q: Send + 'static, R: Send + 'static>(
+        &self,
+        read: fn(&Viewer, &Q) -> Result<R, Status>,
+        viewer: &Viewer,
+        query: Q,
+    ) -> Result<R, Status> {
+        let turn = Arc::clone(&self.0).lock_owned().await;
+        let viewer = viewer.clone();
+        let task = tokio::task::spawn_blocking(move || {
+            // Held here, because the read goes on if the browser disconnects.
+            let _turn = turn;
+            read(&viewer, &query)
+        });
+        task.await.map_err(|_| Status::canceled())?
+    }
+}

@@ -1,0 +1,129 @@
+//! Keeps other machines, host names and web sites away from the dashboard.
+
+use std::net::{IpAddr, SocketAddr};
+
+use kvorum_config::Config;
+use kvorum_transport::{HttpRequest, HttpResponse, answers};
+
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+    base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
+
+/// The headers of every response. CORS headers must never be among them.
+pub(crate) const HEADERS: [(&str, &str); 6] = [
+    ("Content-Security-Policy", POLICY),
+    ("X-Content-Type-Options", "nosniff"),
+    ("X-Frame-Options", "DENY"),
+    ("Referrer-Policy", "no-referrer"),
+    ("Cross-Origin-Resource-Policy", "same-origin"),
+    ("Cache-Control", "no-store"),
+];
+
+#[derive(Clone)]
+pub(crate) struct Guard {
+    pub(crate) is_local: bool,
+    host_names: Vec<String>,
+}
+
+impl Guard {
+    pub(crate) fn new(config: &Config) -> Self {
+        let urls = config
+            .advertise_client_urls
+            .iter()
+            .chain(&config.listen_client_urls)
+            .chain(&config.listen_client_http_urls);
+        let listed = config.host_whitelist.iter().filter(|name| *name != "*");
+        Self {
+            is_local: config.kvorum_dashboard != "on",
+            host_names: urls
+                .map(|url| url.host().to_owned())
+                .chain(listed.cloned())
+                .collect(),
+        }
+    }
+
+    /// Checks where a request comes from and which host it names. The latter stops DNS rebinding.
+    pub(crate) fn admit(&self, request: &HttpRequest) -> Result<(), HttpResponse> {
+        let host = request.host_name();
+        let address = host.parse::<IpAddr>();
+        let is_localhost = host.eq_ignore_ascii_case("localhost");
+        if self.is_local {
+            let names_loopback = is_localhost || address.is_ok_and(|ip| ip.is_loopback());
+            return if names_loopback && is_from_this_machine(request) {
+                Ok(())
+            } else {
+                Err(answers::not_found())
+            };
+        }
+        if is_localhost
+            || address.is_ok()
+            || self
+                .host_names
+                .iter()
+                .any(|name| name.eq_ignore_ascii_case(host))
+        {
+            return Ok(());
+        }
+        Err(answers::error(
+            421,
+            "to open the dashboard under this host name, add it to --host-whitelist",
+        ))
+    }
+}
+
+fn is_from_this_machine(request: &HttpRequest) -> bool {
+    let is_proxied = request.headers.iter().any(|(name, _)| {
+        matches!(name.as_str(), "forwarded" | "via" | "x-real-ip")
+            || name.starts_with("x-forwarded-")
+    });
+    let source = request.peer.address.parse::<SocketAddr>();
+    !is_proxied && source.is_ok_and(|source| source.ip().to_canonical().is_loopback())
+}
+
+/// Whether our own page made the request. Another site can set the header only after a preflight, which we refuse.
+pub(crate) fn is_same_origin(request: &HttpRequest) -> bool {
+    let is_ours = |origin: &str| {
+        // A proxy may have terminated TLS, so https is fine on a plaintext port.
+        let plain = origin
+            .strip_prefix("http://")
+            .filter(|_| !request.is_secure);
+        origin
+            .strip_prefix("https://")
+            .or(plain)
+            .is_some_and(|host| request.header("host") == Some(host))
+    };
+    request.header("x-kvorum-dashboard") == Some("1")
+        && request.header("origin").is_none_or(is_ours)
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_transport::Peer;
+
+    use super::*;
+
+    #[test]
+    fn local_mode_needs_a_loopback_source() {
+        let guard = Guard::new(&Config::defaults());
+        for (source, is_admitted) in [
+            ("127.0.0.1:1", true),
+            ("[::1]:1", true),
+            ("[::ffff:127.0.0.1]:1", true),
+            ("192.0.2.1:1", false),
+            ("@", false),
+        ] {
+            let request = HttpRequest {
+                method: "GET".to_owned(),
+                path: "/dashboard/".to_owned(),
+                query: String::new(),
+                headers: vec![("host".to_owned(), "localhost:2379".to_owned())],
+                is_secure: false,
+                peer: Peer {
+                    address: source.to_owned(),
+                    ..Peer::default()
+                }
+                .into(),
+            };
+            assert_eq!(guard.admit(&request).is_ok(), is_admitted, "{source}");
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! The health of the cluster, from the reports of all members. Nothing here needs a quorum.
+
+mod diagnosis;
+pub(crate) mod report;
+mod sampler;
+mod survey;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use kvorum_config::{Config, version};
+use kvorum_proto::etcdserverpb::AlarmType;
+use kvorum_proto::ids::MemberId;
+use kvorum_runtime::Member;
+use kvorum_transport::Status;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+
+use crate::viewer::Viewer;
+use diagnosis::{Facts, Failure, Observed};
+use report::{History, Id, Live, SlowRequest, Versions};
+use sampler::Sampler;
+use survey::{Answer, Survey};
+
+/// A little less than the intervals at which a page asks for the overview and the chart.
+const SHORT_INTERVAL: Duration = Duration::from_millis(800);
+const LONG_INTERVAL: Duration = Duration::from_millis(4500);
+
+/// A report leaves out the number of leases if the core thread is busy for longer.
+const CORE_TIMEOUT: Duration = Duration::from_millis(200);
+
+pub(crate) struct Health {
+    member: Member,
+    config: Config,
+    sampler: Mutex<Sampler>,
+    live: Survey<Live>,
+    versions: Survey<Versions>,
+    history: Survey<History>,
+    slow: Survey<Vec<SlowRequest>>,
+    flags: Survey<BTreeMap<String, String>>,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Period {
+    seconds: f32,
+}
+
+impl Health {
+    pub(crate) fn start(config: &Config, member: &Member) -> Arc<Self> {
+        let health = Arc::new(Self {
+            member: member.clone(),
+            config: config.clone(),
+            sampler: Mutex::default(),
+            live: Survey::new(report::LIVE_PATH, SHORT_INTERVAL),
+            versions: Survey::new("/version", LONG_INTERVAL),
+            history: Survey::new(report::HISTORY_PATH, LONG_INTERVAL),
+            slow: Survey::new(report::SLOW_PATH, SHORT_INTERVAL),
+            flags: Survey::new(report::FLAGS_PATH, SHORT_INTERVAL),
+        });
+        let task = Arc::clone(&health);
+        tokio::spawn(async move {
+            while !task.member.is_stopping() {
+                task.sampler().tick(&task.member);
+                sleep(sampler::TICK).await;
+            }
+        });
+        health
+    }
+
+    /// This member's report for a path of the peer port.
+    pub(crate) async fn report(&self, path: &str) -> Option<Vec<u8>> {
+        let json = match path {
+            report::LIVE_PATH => serde_json::to_vec(&self.own_live().await),
+            report::HISTORY_PATH => serde_json::to_vec(&self.own_history()),
+            report::SLOW_PATH => serde_json::to_vec(&self.own_slow_requests()),
+            report::FLAGS_PATH => serde_json::to_vec(&self.config.changed_flags()),
+            _ => return None,
+        };
+        json.ok()
+    }
+
+    pub(crate) async fn overview(&self, viewer: &Viewer) -> Value {
+        let own = Versions {
+            etcdserver: version::ETCD.to_owned(),
+            kvorum: Some(version::KVORUM.to_owned()),
+        };
+        let (facts, versions) =
+            tokio::join!(self.facts(), self.versions.collect(&self.member, own));
+        let cluster = &viewer.view.cluster;
+        let shows_names = viewer.check_identified().is_ok();
+        let members = facts.members.iter().map(|observed| {
+            let mut row = json!(observed);
+            row["versions"] = json!(versions.get(&observed.id).and_then(Answer::current));
+            if let Some(listed) = cluster.roster.member(observed.id.0).filter(|_| shows_names) {
+                row["name"] = json!(listed.name);
+                row["peerUrls"] = json!(listed.peer_urls);
+                row["clientUrls"] = json!(listed.client_urls);
+            }
+            row
+        });
+        json!({
+            "diagnosis": facts.diagnose(),
+            "local": Id(self.member.identity().member),
+            "own": facts.own,
+            "members": members.collect::<Value>(),
+            "alarms": { "CORRUPT": facts.corrupt, "NOSPACE": facts.no_space },
+            "authEnabled": cluster.auth.status().enabled,
+            "user": viewer.name(),
+        })
+    }
+
+    /// The samples of all members, because each has measured only while it led.
+    pub(crate) async fn latency(&self, period: Period) -> Value {
+        let mut samples = Vec::new();
+        for (id, answer) in self.history.collect(&self.member, self.own_history()).await {
+            let Some((history, fetched)) = answer.report else {
+                continue;
+            };
+            let delay = fetched.elapsed().as_secs_f32();
+            let recent = history
+                .iter()
+                .filter(|(age, _)| age + delay <= period.seconds);
+            samples.extend(recent.map(
+                |(age, latency)| json!({ "member": id, "age": age + delay, "latency": latency }),
+            ));
+        }
+        Value::Array(samples)
+    }
+
+    pub(crate) async fn slow_requests(&self, viewer: &Viewer) -> Result<Value, Status> {
+        viewer.check_root()?;
+        let answers = self
+            .slow
+            .collect(&self.member, self.own_slow_requests())
+            .await;
+        let threshold = self.config.warning_unary_request_duration.to_duration();
+        Ok(json!({ "members": current(&answers), "threshold": threshold.as_secs_f64() }))
+    }
+
+    pub(crate) async fn configuration(&self, viewer: &Viewer) -> Result<Value, Status> {
+        viewer.check_root()?;
+        let answers = self
+            .flags
+            .collect(&self.member, self.config.changed_flags())
+            .await;
+        Ok(json!({ "members": current(&answers) }))
+    }
+
+    async fn facts(&self) -> Facts {
+        let own = self.own_live().await;
+        let answers = self.live.collect(&self.member, own.clone()).await;
+        let cluster = self.member.read_view().cluster;
+        let members = answers.iter().filter_map(|(id, answer)| {
+            Some(Observed {
+                id: *id,
+                is_learner: cluster.roster.member(id.0)?.is_learner,
+                live: answer.current().cloned(),
+                failure: answer.failure.map(|(reason, since)| Failure {
+                    reason,
+                    age: since.elapsed().as_secs_f32(),
+                }),
+            })
+        });
+        let alarmed = |kind: AlarmType| {
+            cluster
+                .alarms
+                .list(kind as i32)
+                .iter()
+                .map(|alarm| Id(MemberId(alarm.member_id)))
+                .collect()
+        };
+        let mut facts = Facts {
+            own,
+            members: members.collect(),
+            corrupt: alarmed(AlarmType::Corrupt),
+            no_space: alarmed(AlarmType::Nospace),
+        };
+        facts.add_raft_failures();
+        facts
+    }
+
+    async fn own_live(&self) -> Live {
+        let (sender, receiver) = oneshot::channel();
+        self.member
+            .inspect(move |core, _| _ = sender.send(core.apply().grants().len()));
+        let leases = timeout(CORE_TIMEOUT, receiver)
+            .await
+            .ok()
+            .and_then(Result::ok);
+        Live {
+            leases,
+            heartbeat_interval: self.config.heartbeat_interval_ms as f32 / 1000.0,
+            election_timeout: self.config.election_timeout_ms as f32 / 1000.0,
+            ..self.sampler().live(&self.member)
+        }
+    }
+
+    fn own_history(&self) -> History {
+        self.sampler().history()
+    }
+
+    fn own_slow_requests(&self) -> Vec<SlowRequest> {
+        let calls = self.member.metrics().slow_calls.list();
+        calls
+            .iter()
+            .map(|call| SlowRequest {
+                age: call.at.elapsed().as_secs_f64(),
+                method: call.method.names().1.to_owned(),
+                duration: call.duration.as_secs_f32(),
+                size: call.response_bytes,
+                code: call.code.name().to_owned(),
+            })
+            .collect()
+    }
+
+    fn sampler(&self) -> MutexGuard<'_, Sampler> {
+        self.sampler.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn current<T>(answers: &BTreeMap<Id, Answer<T>>) -> BTreeMap<Id, Option<&T>> {
+    answers
+        .iter()
+        .map(|(id, answer)| (*id, answer.current()))
+        .collect()
+}

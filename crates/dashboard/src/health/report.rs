@@ -1,0 +1,126 @@
+//! The reports that members exchange on their peer ports.
+//!
+//! Durations are in seconds, and points in time are ages, so clocks need not agree. Missing fields get their defaults, so
+//! members of different releases understand each other.
+
+use std::collections::BTreeMap;
+
+use kvorum_proto::ids::MemberId;
+use serde::{Deserialize, Serialize};
+
+pub(crate) const LIVE_PATH: &str = "/kvorum/live";
+pub(super) const HISTORY_PATH: &str = "/kvorum/live/history";
+pub(super) const SLOW_PATH: &str = "/kvorum/live/slow";
+pub(super) const FLAGS_PATH: &str = "/kvorum/live/flags";
+
+/// A member ID in hexadecimal; JavaScript would round the number.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub(super) struct Id(pub(super) MemberId);
+
+impl From<Id> for String {
+    fn from(id: Id) -> Self {
+        id.0.to_string()
+    }
+}
+
+impl TryFrom<String> for Id {
+    type Error = std::num::ParseIntError;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        u64::from_str_radix(&text, 16).map(|id| Self(MemberId(id)))
+    }
+}
+
+/// A member's current state. It is shown without a login, so it must not contain names, URLs or keys.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Live {
+    pub(super) leader: Option<Id>,
+    /// How long the member has had this leader, or none.
+    pub(super) leader_age: f32,
+    pub(super) term: u64,
+    pub(super) vote: Option<Id>,
+    pub(super) changes: Vec<Change>,
+    pub(super) applied: u64,
+    pub(super) revision: i64,
+    /// The peers without a working link, and for how long.
+    pub(super) disconnected: BTreeMap<Id, f32>,
+    /// On the leader: how long each follower has left a heartbeat unanswered.
+    pub(super) silences: BTreeMap<Id, f32>,
+    pub(super) latency: Latency,
+    /// How long the 99th percentile of commits has been above the heartbeat interval.
+    pub(super) slow_for: f32,
+    pub(super) heartbeat_interval: f32,
+    pub(super) election_timeout: f32,
+    pub(super) requests_per_second: f32,
+    pub(super) keys: u64,
+    pub(super) watchers: u64,
+    pub(super) leases: Option<usize>,
+    pub(super) space: Space,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Change {
+    pub(super) age: f32,
+    pub(super) leader: Id,
+    pub(super) term: u64,
+}
+
+/// Means over five seconds; `None` without samples.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Latency {
+    pub(super) commit: Option<f32>,
+    pub(super) followers: Vec<Follower>,
+    /// A durable write to this member's log.
+    pub(super) disk: Option<f32>,
+    /// A probe from this member to the leader.
+    pub(super) probe: Option<f32>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Follower {
+    pub(super) id: Id,
+    pub(super) append: Option<f32>,
+    pub(super) heartbeat: Option<f32>,
+}
+
+/// Latencies with their ages, oldest first.
+pub(super) type History = Vec<(f32, Latency)>;
+
+/// Sizes in bytes.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Space {
+    pub(super) size: f64,
+    pub(super) in_use: f64,
+    /// 0 for none.
+    pub(super) quota: f64,
+    pub(super) disk_free: f64,
+    /// The time until the quota or the disk is full; `None` without steady growth.
+    pub(super) lasts: Option<f64>,
+    pub(super) compacted: i64,
+    /// Unix time; 0 if there was no compaction since the start.
+    pub(super) compacted_at: f64,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct SlowRequest {
+    pub(super) age: f64,
+    pub(super) method: String,
+    pub(super) duration: f32,
+    pub(super) size: usize,
+    pub(super) code: String,
+}
+
+/// The answer to `/version`, which official members give too.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Versions {
+    pub(super) etcdserver: String,
+    pub(super) kvorum: Option<String>,
+}

@@ -1,0 +1,202 @@
+//! Fetches one kind of report from all other members. All open pages share a round.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvorum_runtime::Member;
+use kvorum_transport::{AnswerBody, HttpConnection, OutgoingRequest};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::Mutex;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::report::Id;
+
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+const REPORT_BYTES_MAX: usize = 4 << 20;
+
+/// How long a round waits for a member that failed in the previous one. A later answer is used by the next round.
+const FAILING_WAIT: Duration = Duration::from_millis(30);
+
+/// A failure says nothing about the present if its repetition is this overdue.
+const FAILURE_MEMORY: Duration = Duration::from_secs(10);
+
+/// Why a member gave no report. Unlike the text of an error, it reveals no address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) enum Reason {
+    Refused,
+    TimedOut,
+    Certificate,
+    UnknownName,
+    BadAnswer,
+    Disconnected,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Answer<T> {
+    /// The last report and when it arrived. Official members and those with the dashboard off have none.
+    pub(super) report: Option<(Arc<T>, Instant)>,
+    /// Why requests fail, and since when.
+    pub(super) failure: Option<(Reason, Instant)>,
+}
+
+impl<T> Answer<T> {
+    pub(super) fn current(&self) -> Option<&T> {
+        self.report
+            .as_ref()
+            .filter(|_| self.failure.is_none())
+            .map(|(report, _)| &**report)
+    }
+}
+
+pub(super) struct Survey<T> {
+    path: &'static str,
+    interval: Duration,
+    peers: Mutex<BTreeMap<Id, Peer<T>>>,
+}
+
+#[derive(Default)]
+struct Peer<T> {
+    answer: Answer<T>,
+    asked: Option<Instant>,
+    /// Each failure moves on to the member's next URL.
+    url_index: usize,
+    connection: Option<HttpConnection>,
+    request: Option<JoinHandle<io::Result<Fetched<T>>>>,
+}
+
+struct Fetched<T> {
+    report: Option<(Arc<T>, Instant)>,
+    connection: HttpConnection,
+}
+
+impl<T: Clone + Default + DeserializeOwned + Send + Sync + 'static> Survey<T> {
+    /// Asks each member for `path` at most once per `interval`.
+    pub(super) fn new(path: &'static str, interval: Duration) -> Self {
+        Self {
+            path,
+            interval,
+            peers: Mutex::default(),
+        }
+    }
+
+    /// The answers of all members, with `own` as that of this one.
+    pub(super) async fn collect(&self, member: &Member, own: T) -> BTreeMap<Id, Answer<T>> {
+        let own = Answer {
+            report: Some((Arc::new(own), Instant::now())),
+            failure: None,
+        };
+        let mut peers = self.peers.lock().await;
+        let (cluster, local, now) = (
+            member.read_view().cluster,
+            member.identity().member,
+            Instant::now(),
+        );
+        peers.retain(|id, _| cluster.roster.member(id.0).is_some());
+        for listed in cluster.roster.members() {
+            if listed.id() == local || listed.peer_urls.is_empty() {
+                continue;
+            }
+            let peer = peers.entry(Id(listed.id())).or_default();
+            if peer.request.as_ref().is_some_and(JoinHandle::is_finished) {
+                peer.wait(now).await;
+            }
+            let pause = peer.asked.map_or(Duration::MAX, |asked| now - asked);
+            if pause > self.interval + FAILURE_MEMORY {
+                peer.answer.failure = None;
+            }
+            if peer.request.is_none() && pause >= self.interval {
+                let url = listed.peer_urls[peer.url_index % listed.peer_urls.len()].clone();
+                let fetched = fetch(member.clone(), url, self.path, peer.connection.take());
+                peer.asked = Some(now);
+                peer.request = Some(tokio::spawn(async {
+                    timeout(REPORT_TIMEOUT, fetched).await?
+                }));
+            }
+        }
+        let mut answers = BTreeMap::from([(Id(local), own)]);
+        for (id, peer) in &mut *peers {
+            let patience = if peer.answer.failure.is_some() {
+                FAILING_WAIT
+            } else {
+                2 * REPORT_TIMEOUT
+            };
+            peer.wait(now + patience).await;
+            answers.insert(*id, peer.answer.clone());
+        }
+        answers
+    }
+}
+
+impl<T> Peer<T> {
+    async fn wait(&mut self, deadline: Instant) {
+        let (Some(request), Some(asked)) = (&mut self.request, self.asked) else {
+            return;
+        };
+        let Ok(joined) = timeout_at(deadline, request).await else {
+            return;
+        };
+        self.request = None;
+        match joined.unwrap_or_else(|error| Err(error.into())) {
+            Ok(Fetched { report, connection }) => {
+                self.answer = Answer {
+                    report,
+                    failure: None,
+                };
+                self.connection = Some(connection);
+            }
+            Err(error) => {
+                let since = self.answer.failure.map_or(asked, |(_, since)| since);
+                self.answer.failure = Some((reason(&error), since));
+                self.url_index += 1;
+            }
+        }
+    }
+}
+
+async fn fetch<T: DeserializeOwned>(
+    member: Member,
+    url: String,
+    path: &'static str,
+    kept: Option<HttpConnection>,
+) -> io::Result<Fetched<T>> {
+    let mut connection = match kept.filter(HttpConnection::is_open) {
+        Some(connection) => connection,
+        None => member.dialer().dial(&url, REPORT_TIMEOUT).await?,
+    };
+    let request = OutgoingRequest {
+        method: "GET",
+        path: path.to_owned(),
+        headers: vec![("X-Etcd-Cluster-ID", member.identity().cluster.to_string())],
+        body: AnswerBody::Whole("".into()),
+    };
+    let response = connection.send(request).await?;
+    let body = response
+        .body
+        .whole(REPORT_BYTES_MAX)
+        .await
+        .map_err(io::Error::other)?;
+    let report = match response.status {
+        200 => Some((Arc::new(serde_json::from_slice(&body)?), Instant::now())),
+        404 => None,
+        _ => return Err(io::ErrorKind::InvalidData.into()),
+    };
+    Ok(Fetched { report, connection })
+}
+
+fn reason(error: &io::Error) -> Reason {
+    // Neither TLS nor the resolver has an error kind of its own.
+    let text = format!("{error:?}").to_lowercase();
+    match error.kind() {
+        io::ErrorKind::ConnectionRefused => Reason::Refused,
+        io::ErrorKind::TimedOut => Reason::TimedOut,
+        _ if text.contains("certificate") || text.contains("tls:") => Reason::Certificate,
+        _ if text.contains("lookup") => Reason::UnknownName,
+        io::ErrorKind::InvalidData => Reason::BadAnswer,
+        _ => Reason::Disconnected,
+    }
+}

@@ -1,0 +1,129 @@
+//! Ranges of keys.
+
+use bytes::Bytes;
+use kvorum_client::prefix_end;
+use kvorum_mvcc::{End, Interval};
+
+/// Keys from here on are reserved for the server's own data and never shown.
+const RESERVED: &[u8] = &[0xff; 16];
+
+/// A half-open range of keys that ends before the reserved ones.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Span {
+    pub(crate) start: Bytes,
+    pub(crate) end: Bytes,
+}
+
+impl Span {
+    /// The range that a request or permission with these fields means.
+    pub(crate) fn from_wire(key: &[u8], range_end: &[u8]) -> Self {
+        let end: Bytes = match range_end {
+            [] => [key, &[0]].concat().into(),
+            [0] => RESERVED.into(),
+            _ => Bytes::copy_from_slice(range_end),
+        };
+        Self {
+            start: Bytes::copy_from_slice(key),
+            end: end.min(RESERVED.into()),
+        }
+    }
+
+    pub(crate) fn key(key: &[u8]) -> Self {
+        Self::from_wire(key, &[])
+    }
+
+    pub(crate) fn prefix(prefix: &[u8]) -> Self {
+        Self::from_wire(prefix, &prefix_end(prefix))
+    }
+
+    pub(crate) fn starting_at(key: &[u8]) -> Self {
+        Self::from_wire(key, &[0])
+    }
+
+    /// The `range_end` as a client would write it.
+    pub(crate) fn range_end(&self) -> &[u8] {
+        if self.end == RESERVED {
+            &[0]
+        } else {
+            &self.end
+        }
+    }
+
+    pub(crate) fn interval(&self) -> Interval {
+        Interval {
+            start: self.start.clone(),
+            end: End::Before(self.end.clone()),
+        }
+    }
+}
+
+/// A set of keys: ascending, non-empty ranges that neither overlap nor touch.
+#[derive(Clone, Debug)]
+pub(crate) struct Spans(Vec<Span>);
+
+impl Spans {
+    pub(crate) fn new(spans: impl IntoIterator<Item = Span>) -> Self {
+        let mut sorted: Vec<Span> = spans
+            .into_iter()
+            .filter(|span| span.start < span.end)
+            .collect();
+        sorted.sort();
+        let mut merged: Vec<Span> = Vec::new();
+        for span in sorted {
+            match merged.last_mut() {
+                Some(last) if span.start <= last.end => last.end = span.end.max(last.end.clone()),
+                _ => merged.push(span),
+            }
+        }
+        Self(merged)
+    }
+
+    pub(crate) fn ranges(&self) -> &[Span] {
+        &self.0
+    }
+
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        let index = self.0.partition_point(|span| span.end[..] <= *key);
+        self.0.get(index).is_some_and(|span| span.start[..] <= *key)
+    }
+
+    /// The part of this set inside `bounds`.
+    pub(crate) fn within(&self, bounds: &Span) -> Self {
+        Self::new(self.0.iter().map(|span| Span {
+            start: span.start.clone().max(bounds.start.clone()),
+            end: span.end.clone().min(bounds.end.clone()),
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reserved_keys_are_in_no_span() {
+        let reserved = [0xff; 17];
+        let all = Spans::new([
+            Span::prefix(b""),
+            Span::key(&reserved),
+            Span::prefix(&reserved),
+        ]);
+        assert!(all.contains(&[0xff; 15]));
+        assert!(!all.contains(&[0xff; 16]) && !all.contains(&reserved));
+    }
+
+    #[test]
+    fn spans_are_merged_and_clipped() {
+        let spans = Spans::new([
+            Span::key(b"x"),
+            Span::prefix(b"b"),
+            Span::prefix(b"a"),
+            Span::key(b"aa"),
+        ]);
+        let clipped = spans.within(&Span::starting_at(b"ab"));
+        assert_eq!(
+            clipped.ranges(),
+            [Span::from_wire(b"ab", b"c"), Span::key(b"x")]
+        );
+    }
+}

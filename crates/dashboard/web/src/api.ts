@@ -1,0 +1,147 @@
+// The calls under /dashboard/api/. Keys and values are base64, durations and ages are seconds.
+import { token } from "./state";
+
+type Seconds = number | null;
+
+export interface Latency {
+  commit: Seconds;
+  disk: Seconds;
+  probe: Seconds;
+  followers: { id: string; append: Seconds; heartbeat: Seconds }[];
+}
+
+export interface Live {
+  leader: string | null;
+  term: number;
+  vote: string | null;
+  changes: { age: number; leader: string; term: number }[];
+  applied: number;
+  revision: number;
+  disconnected: Record<string, number>;
+  latency: Latency;
+  heartbeatInterval: number;
+  electionTimeout: number;
+  requestsPerSecond: number;
+  keys: number;
+  watchers: number;
+  leases: number | null;
+  space: {
+    size: number;
+    inUse: number;
+    quota: number;
+    diskFree: number;
+    lasts: Seconds;
+    compacted: number;
+    compactedAt: number;
+  };
+}
+
+export interface Member {
+  id: string;
+  isLearner: boolean;
+  live: Live | null;
+  failure: {
+    reason: "refused" | "timedOut" | "certificate" | "unknownName" | "badAnswer" | "disconnected";
+    age: number;
+  } | null;
+  versions: { etcdserver: string; kvorum: string | null } | null;
+  name?: string;
+  peerUrls?: string[];
+  clientUrls?: string[];
+}
+
+type Diagnosis =
+  | { kind: "noQuorum"; reached: number; voters: number; needed: number }
+  | { kind: "electing"; age: number }
+  | { kind: "corrupt" | "slowDisk" | "slowNetwork"; member: string }
+  | { kind: "noSpace" | "unstable" }
+  | { kind: "unreachable"; member: string; spare: number }
+  | { kind: "lowSpace"; used: number; lasts: Seconds }
+  | { kind: "healthy"; member: string; age: number; write: Seconds };
+
+export interface Cluster {
+  diagnosis: Diagnosis;
+  local: string;
+  own: Live;
+  members: Member[];
+  alarms: Record<string, string[]>;
+  authEnabled: boolean;
+  user: string;
+}
+
+export interface Sample {
+  member: string;
+  age: number;
+  latency: Latency;
+}
+
+/** Version 0 is a delete. */
+export interface Pair {
+  key: string;
+  value: string;
+  size: number;
+  created: number;
+  modified: number;
+  version: number;
+  lease: string | null;
+}
+
+export type Child = { key: string; count?: number; modified?: number };
+export type Range = { key: string; end: string };
+export type Event = { pair: Pair; previous: Pair | null };
+type Read = { revision: number; isCurrent: boolean };
+type Listing = Read & { children: Child[]; next: string | null; total: number; remaining: number };
+
+export interface Replies {
+  login: { token: string };
+  overview: Cluster;
+  latency: Sample[];
+  slow: {
+    threshold: number;
+    members: Record<string, { age: number; method: string; duration: number; size: number; code: string }[] | null>;
+  };
+  configuration: { members: Record<string, Record<string, string> | null> };
+  keys: Listing;
+  search: Listing;
+  largest: Read & { folders: { key: string; count: number; size: number }[] };
+  value: Read & { pair: Pair | null };
+  history: Read & { changes: { modified: number; version: number }[]; next: number | null; compacted: number };
+  watch: Read & { events: Event[]; count: number; next: number };
+  leases: Read & {
+    total: number;
+    pageSize: number;
+    leases: { id: string; granted: number; remaining: Seconds; keys: string[]; hasMoreKeys: boolean }[];
+  };
+  locks: Read & { locks: { name: string; queue: Pair[]; waiters: number; remaining: Seconds }[] };
+  users: Read & {
+    users: { name: string; roles: string[]; readable: Range[] }[];
+    roles: { name: string; permissions: (Range & { type: 0 | 1 | 2 })[] }[];
+  };
+}
+
+const CALL_TIMEOUT_MS = 15_000;
+
+export class CallError extends Error {
+  constructor(
+    message: string,
+    readonly status = 0,
+  ) {
+    super(message);
+  }
+}
+
+export const toCallError = (error: unknown) =>
+  error instanceof CallError ? error : new CallError(error instanceof Error ? error.message : `${error}`);
+
+export async function call<Name extends keyof Replies>(name: Name, query: object = {}): Promise<Replies[Name]> {
+  const sent = token.get();
+  const response = await fetch(`api/${name}`, {
+    method: "POST",
+    headers: { "X-Kvorum-Dashboard": "1", ...(sent ? { Authorization: sent } : {}) },
+    body: JSON.stringify(query),
+    signal: AbortSignal.timeout(CALL_TIMEOUT_MS),
+  });
+  if (response.ok) return response.json();
+  if (response.status === 401 && sent && sent === token.get()) token.set("");
+  throw new CallError((await response.text()).trim(), response.status);
+}

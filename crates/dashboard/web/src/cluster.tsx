@@ -1,0 +1,43 @@
+// The latest overview, which all pages share, and how members are presented.
+import { createContext } from "preact";
+import type { Cluster, Live, Member } from "./api";
+import { visible } from "./bytes";
+import { count, duration, size } from "./format";
+import { t } from "./texts";
+
+export type PageProps = { cluster: Cluster };
+
+/** The name of the member that served the page. */
+export const LocalName = createContext(location.host);
+
+export const memberOf = (cluster: Cluster, id: string | null) => cluster.members.find((member) => member.id === id);
+export const nameOf = (cluster: Cluster, id: string) => visible(memberOf(cluster, id)?.name || id);
+export const failureText = ({ failure }: Member) => failure && t("failure", duration(failure.age), t(failure.reason));
+
+export function lag(cluster: Cluster, { live }: Member): string {
+  return count(live && Math.max(...cluster.members.map((member) => member.live?.applied ?? 0)) - live.applied);
+}
+
+export function Role({ cluster, member }: PageProps & { member: Member }) {
+  if (member.failure) return <span class="badge bad">✕ {t("down")}</span>;
+  if (member.id === cluster.own.leader) return <span class="badge good">★ {t("leader")}</span>;
+  return <span class="badge">{t(member.isLearner ? "learner" : "follower")}</span>;
+}
+
+export function Problem({ member }: { member: Member }) {
+  return member.live && !member.failure ? null : <p class="muted">{failureText(member) ?? t("noReport")}</p>;
+}
+
+export function Usage({ space }: Pick<Live, "space">) {
+  return (
+    <>
+      {size(space.size)}
+      {space.quota > 0 && (
+        <>
+          <small> / {size(space.quota)}</small>
+          <progress aria-label={t("quota")} value={space.size} max={space.quota} />
+        </>
+      )}
+    </>
+  );
+}

@@ -1,0 +1,53 @@
+import { lag, nameOf, type PageProps, Problem, Role, Usage } from "../cluster";
+import { count, latency } from "../format";
+import { now, useCall } from "../poll";
+import { route } from "../state";
+import { Card, Facts } from "../widgets";
+import { Diagnosis } from "./diagnosis";
+import { LeaderLatency, PERIODS } from "./latency";
+import { LargestFolders } from "./space";
+
+export function Overview({ cluster }: PageProps) {
+  const { own, members, diagnosis } = cluster;
+  const period = PERIODS.find((it) => `${it}` === route().params.period) ?? PERIODS[0];
+  const history = useCall("latency", { seconds: diagnosis.kind === "unstable" ? PERIODS[1] : period }, 5);
+  const samples = (history.data ?? []).map((it) => ({ ...it, age: it.age + now() - history.loadedAt }));
+  const total = (field: "requestsPerSecond" | "watchers") =>
+    count(members.reduce((sum, it) => sum + (it.live?.[field] ?? 0), 0));
+  return (
+    <>
+      <Diagnosis cluster={cluster} samples={samples} />
+      {diagnosis.kind === "lowSpace" && <LargestFolders />}
+      <Facts
+        kind="tiles"
+        items={[
+          ["requests", total("requestsPerSecond")],
+          ["keys", count(own.keys)],
+          ["watchers", total("watchers")],
+          ["leases", count(own.leases)],
+          ["space", <Usage space={own.space} />],
+        ]}
+      />
+      <div class="columns overview">
+        <LeaderLatency cluster={cluster} samples={samples} period={period} />
+        <div class="stack">
+          {members.map((member) => (
+            <Card title={nameOf(cluster, member.id)} aside={<Role cluster={cluster} member={member} />}>
+              <Problem member={member} />
+              {member.live && (
+                <Facts
+                  items={[
+                    ["disk", latency(member.live.latency.disk)],
+                    ["lag", lag(cluster, member)],
+                    ["requests", count(member.live.requestsPerSecond)],
+                    ["term", member.live.term],
+                  ]}
+                />
+              )}
+            </Card>
+          ))}
+        </div>
+      </div>
+    </>
+  );
+}

@@ -1,0 +1,76 @@
+// Slow requests and configuration: pages that merge one report from each member.
+import { visible } from "../bytes";
+import { nameOf, type PageProps } from "../cluster";
+import { dateTime, latency, size } from "../format";
+import { useCall } from "../poll";
+import { t } from "../texts";
+import { Card, type Column, Loaded, Table } from "../widgets";
+
+function Missing({ cluster, reports }: PageProps & { reports: Record<string, unknown> }) {
+  const names = cluster.members.filter(({ id }) => !reports[id]).map(({ id }) => nameOf(cluster, id));
+  return names.length ? <p class="notice warn">{t("missing", names.join(", "))}</p> : null;
+}
+
+export function SlowRequests({ cluster }: PageProps) {
+  const slow = useCall("slow", {}, 2);
+  return (
+    <Loaded from={slow}>
+      {({ members, threshold }) => {
+        const rows = Object.entries(members).flatMap(([id, requests]) => requests?.map((it) => ({ id, ...it })) ?? []);
+        return (
+          <>
+            <Missing cluster={cluster} reports={members} />
+            <Card>
+              <Table
+                rows={rows.sort((a, b) => a.age - b.age)}
+                empty={t("noSlow", latency(threshold))}
+                columns={[
+                  [t("time"), (it) => dateTime(slow.loadedAt - it.age)],
+                  [t("member"), (it) => nameOf(cluster, it.id)],
+                  [t("method"), (it) => it.method],
+                  [t("duration"), (it) => latency(it.duration)],
+                  [t("size"), (it) => size(it.size)],
+                  [t("code"), (it) => it.code],
+                ]}
+              />
+            </Card>
+          </>
+        );
+      }}
+    </Loaded>
+  );
+}
+
+export function Configuration({ cluster }: PageProps) {
+  return (
+    <Loaded from={useCall("configuration")}>
+      {({ members }) => {
+        const ids = cluster.members.map(({ id }) => id).filter((id) => members[id]);
+        const flags = [...new Set(ids.flatMap((id) => Object.keys(members[id] ?? {})))].sort();
+        const differing = flags.filter((flag) => new Set(ids.map((id) => members[id]?.[flag])).size > 1);
+        const name: Column<string> = [t("flag"), (flag) => <code>--{flag}</code>];
+        const value = (heading: string, id: string): Column<string> => [
+          heading,
+          (flag) => <code>{visible(members[id]?.[flag] ?? `(${t("default")})`)}</code>,
+        ];
+        return (
+          <>
+            <Missing cluster={cluster} reports={members} />
+            {differing.length > 0 && (
+              <Card title={t("differing")}>
+                <Table rows={differing} columns={[name, ...ids.map((id) => value(nameOf(cluster, id), id))]} />
+              </Card>
+            )}
+            <Card title={t("shared")}>
+              <Table
+                rows={flags.filter((flag) => !differing.includes(flag))}
+                empty={t("allDefaults")}
+                columns={[name, value(t("value"), cluster.local)]}
+              />
+            </Card>
+          </>
+        );
+      }}
+    </Loaded>
+  );
+}

@@ -1,0 +1,58 @@
+import assert from "node:assert/strict";
+import axe from "axe-core";
+import type { Page } from "playwright-core";
+
+/** A page that records script errors, CSP violations and requests to other origins. */
+export class Session {
+  origin = "";
+  readonly violations: string[] = [];
+
+  constructor(readonly page: Page) {
+    page.on("pageerror", (error) => this.violations.push(error.message));
+    page.on("console", (it) => /Content.Security.Policy|Trusted/.test(it.text()) && this.violations.push(it.text()));
+    page.on("request", (it) => new URL(it.url()).origin !== this.origin && this.violations.push(it.url()));
+  }
+
+  open(view: string) {
+    return this.page.goto(`${this.origin}/dashboard/#/${view}`);
+  }
+
+  async see(text: string | RegExp) {
+    console.log(`waiting for ${text}`);
+    await this.page.locator("main").getByText(text).filter({ visible: true }).first().waitFor();
+  }
+
+  /** Checks accessibility and overflow. Saves a screenshot if KVORUM_SCREENSHOTS names a folder. */
+  async audit(name: string) {
+    const { page } = this;
+    await page.locator(".loading").first().waitFor({ state: "detached" });
+    const folder = process.env.KVORUM_SCREENSHOTS;
+    if (folder) await page.screenshot({ path: `${folder}/${name}.png`, fullPage: true });
+    if (!(await page.evaluate("'axe' in window"))) await page.evaluate(axe.source);
+    // axe reads the page in several tasks, so it gets a copy that live updates do not change.
+    const found = await page.evaluate<axe.Result[]>(`(async () => {
+      const live = document.body;
+      live.replaceWith(live.cloneNode(true));
+      const { violations } = await axe.run({ preload: false, resultTypes: ["violations"] });
+      document.body.replaceWith(live);
+      return violations;
+    })()`);
+    const serious = found.filter(({ impact }) => impact === "serious" || impact === "critical");
+    this.violations.push(...serious.map((it) => `${name}: ${it.id} ${it.nodes[0]?.html}`));
+    assert(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${name} overflows`);
+  }
+
+  post(path: string, body: object, token = "") {
+    const headers = { "X-Kvorum-Dashboard": "1", ...(token ? { Authorization: token } : {}) };
+    return fetch(`${this.origin}/${path}`, { method: "POST", headers, body: JSON.stringify(body) });
+  }
+
+  async v3(path: string, body: object) {
+    const response = await this.post(`v3/${path}`, body);
+    assert(response.ok, await response.text());
+  }
+
+  put(key: string, value: string, lease = "0") {
+    return this.v3("kv/put", { key: btoa(key), value: btoa(value), lease });
+  }
+}

@@ -1,0 +1,121 @@
+//! Each fault shows its sentence.
+
+use std::thread;
+
+use kvorum_e2e::grpc::{Connection, block_on};
+use kvorum_proto::etcdserverpb::{
+    AlarmRequest, AlarmResponse, AlarmType, alarm_request::AlarmAction,
+};
+use rustix::process::Signal;
+
+use crate::browser::Browser;
+
+#[test]
+fn dashboard_names_the_worst_fault() {
+    let Some((mut browser, mut cluster)) =
+        Browser::with_cluster(&["--quota-backend-bytes=1000000"])
+    else {
+        return;
+    };
+    cluster.launch_all();
+    let port = cluster.client_port(0);
+    let put =
+        |key, bytes| block_on(async { Connection::open(port).await?.put_bytes(key, bytes).await });
+    browser.step("open", "overview");
+    browser.step("sentence", r"^Healthy\. n\d has led for ");
+    browser.step("audit", "empty");
+    put("/logs/1", 850_000).unwrap();
+    browser.step("sentence", r"^Space is running out: \d\d %");
+    for _ in 0..4 {
+        cluster.have_lead((cluster.leader() + 1) % 3);
+    }
+    browser.step("sentence", "^Leadership is unstable");
+
+    cluster.have_lead(1);
+    cluster.signal(2, Signal::STOP);
+    browser.step(
+        "sentence",
+        r"^n2 is unreachable\. One more loss stops writes",
+    );
+    browser.step("text", "timed out");
+    cluster.signal(2, Signal::CONT);
+    browser.step("sentence", "^Leadership is unstable");
+    let member_id = u64::from_str_radix(&cluster.id(1), 16).unwrap();
+    cluster.kill(1);
+    browser.step("sentence", "^n1 is unreachable");
+
+    put("/logs/2", 500_000).unwrap_err();
+    browser.step("sentence", "^No space: writes are refused");
+    browser.step("audit", "no-space");
+    let alarm = AlarmRequest {
+        action: AlarmAction::Activate as i32,
+        member_id,
+        alarm: AlarmType::Corrupt as i32,
+    };
+    cluster.wait("alarm", || {
+        block_on(async {
+            Connection::open(port)
+                .await?
+                .call::<AlarmResponse>("etcdserverpb.Maintenance/Alarm", &alarm)
+                .await
+        })
+        .ok()
+    });
+    browser.step("sentence", "^The data of n1 differ");
+
+    cluster.kill(2);
+    browser.step("sentence", "^No quorum: 1 of 3 voters reached, 2 needed");
+    browser.step("audit", "no-quorum");
+    browser.step("open", "keys");
+    browser.step("text", "may be out of date");
+    cluster.kill(0);
+    browser.step("text", "Other members:");
+}
+
+#[test]
+fn dashboard_shows_an_election() {
+    let patient = [
+        "--election-timeout=50000",
+        "--initial-election-tick-advance=false",
+    ];
+    let Some((mut browser, mut cluster)) = Browser::with_cluster(&patient) else {
+        return;
+    };
+    // One by one: founders that start together wait an election timeout for each other.
+    for place in 0..2 {
+        cluster.launch(place);
+        cluster.wait("the page", || {
+            kvorum_e2e::http::get(cluster.client_port(place), "/dashboard/").ok()
+        });
+    }
+    browser.step("open", "overview");
+    browser.step("sentence", r"^Electing for \d+ s");
+    browser.step("open", "keys");
+    browser.step("text", "has not reached a quorum since it started");
+}
+
+#[test]
+fn dashboard_names_the_slow_disk() {
+    let Some((mut browser, mut cluster)) =
+        Browser::with_cluster(&["--warning-unary-request-duration=100ms"])
+    else {
+        return;
+    };
+    // With -D the member stays our child process, and strace ends with it.
+    let strace = "strace -Df --seccomp-bpf -o /dev/null -e trace=fdatasync,pwritev2 -e inject=fdatasync,pwritev2:delay_exit=200000";
+    for place in [1, 2] {
+        cluster.wrap(place, &strace.split(' ').collect::<Vec<_>>());
+    }
+    cluster.launch_all();
+    let reader = thread::spawn(move || {
+        browser.step("open", "overview");
+        browser.step("sentence", "^Slow: writes wait for the disk of n[12]");
+        browser.step("audit", "slow-disk");
+        browser.step("open", "slow");
+        browser.step("text", "^Put$");
+    });
+    while !reader.is_finished() {
+        cluster.put("key", "value");
+    }
+    reader.join().unwrap();
+}

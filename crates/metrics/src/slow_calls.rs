@@ -1,0 +1,47 @@
+//! The latest calls that exceeded `--warning-unary-request-duration`.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use crate::{Code, Method};
+
+const SLOW_CALLS_MAX: usize = 200;
+
+/// A slow call, without any of its content.
+#[derive(Clone, Copy, Debug)]
+pub struct SlowCall {
+    /// When it was answered.
+    pub at: Instant,
+    /// The method called.
+    pub method: Method,
+    /// How long it took.
+    pub duration: Duration,
+    /// The size of the response.
+    pub response_bytes: usize,
+    /// Its outcome.
+    pub code: Code,
+}
+
+/// A ring of slow calls.
+#[derive(Debug, Default)]
+pub struct SlowCalls(Mutex<VecDeque<SlowCall>>);
+
+impl SlowCalls {
+    /// Adds a call, and drops the oldest one if the ring is full.
+    pub fn record(&self, call: SlowCall) {
+        let mut calls = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        calls.truncate(SLOW_CALLS_MAX - 1);
+        calls.push_front(call);
+    }
+
+    /// The calls, newest first.
+    #[must_use]
+    pub fn list(&self) -> Vec<SlowCall> {
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+            .into()
+    }
+}

@@ -1,0 +1,78 @@
+//! The leader changes that this member has seen, and how it voted.
+
+use std::collections::VecDeque;
+use std::time::Instant;
+
+use kvorum_proto::ids::{MemberId, Term};
+use kvorum_proto::raftpb::{Message, MessageType};
+
+/// Leader changes that are remembered.
+const LEADER_CHANGES_MAX: usize = 64;
+
+/// A member became leader.
+#[derive(Clone, Copy, Debug)]
+pub struct LeaderChange {
+    /// When this member learned of it.
+    pub at: Instant,
+    /// The new leader.
+    pub leader: MemberId,
+    /// Its term.
+    pub term: Term,
+}
+
+/// Recent elections, for diagnosis.
+#[derive(Clone, Debug)]
+pub struct Elections {
+    /// Since when this member has had its current leader, or none.
+    pub since: Instant,
+    /// Oldest first. The first leader after a start is not a change.
+    pub changes: VecDeque<LeaderChange>,
+    /// The candidate that got this member's latest vote or pre-vote in the current election.
+    pub vote: Option<MemberId>,
+    leader_term: Option<Term>,
+}
+
+impl Elections {
+    pub(crate) fn new() -> Self {
+        Self {
+            since: Instant::now(),
+            changes: VecDeque::new(),
+            vote: None,
+            leader_term: None,
+        }
+    }
+
+    /// `leader` is 0 if the leader was lost.
+    pub(crate) fn leader_changed(&mut self, leader: MemberId, term: Term) {
+        self.since = Instant::now();
+        if leader == MemberId(0) {
+            return;
+        }
+        self.vote = None;
+        if self
+            .leader_term
+            .replace(term)
+            .is_some_and(|before| before != term)
+        {
+            if self.changes.len() == LEADER_CHANGES_MAX {
+                self.changes.pop_front();
+            }
+            self.changes.push_back(LeaderChange {
+                at: self.since,
+                leader,
+                term,
+            });
+        }
+    }
+}
+
+/// The candidate that an outgoing message supports.
+pub(crate) fn vote_in(message: &Message) -> Option<MemberId> {
+    match message.r#type() {
+        MessageType::MsgVote | MessageType::MsgPreVote => Some(MemberId(message.from())),
+        MessageType::MsgVoteResp | MessageType::MsgPreVoteResp if !message.reject() => {
+            Some(MemberId(message.to()))
+        }
+        _ => None,
+    }
+}

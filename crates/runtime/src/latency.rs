@@ -1,0 +1,341 @@
+//! Leader latency: how long the leader waits for each follower, and for a quorum.
+//!
+//! - *append*: from sending entries to the acknowledgement that covers them (network and disk).
+//! - *heartbeat*: from a heartbeat to its response (network only).
+//! - *commit*: from appending an entry to committing it, which is what writers wait for.
+//!
+//! Each has at most one sample in flight, so a message costs an uncontended lock and no allocation.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use kvorum_metrics::{Histogram, Metrics};
+use kvorum_proto::ids::{LogIndex, MemberId};
+use kvorum_proto::raftpb::{Message, MessageType};
+
+/// Statistics of samples, in seconds. All zero without samples.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Summary {
+    /// The number of samples.
+    pub count: u64,
+    /// How many of them exceeded the heartbeat interval.
+    pub slow_count: u64,
+    /// The newest sample.
+    pub last: f64,
+    /// The shortest sample.
+    pub min: f64,
+    /// The longest sample.
+    pub max: f64,
+    sum: f64,
+    sum_of_squares: f64,
+}
+
+impl Summary {
+    fn of(sample: Duration, heartbeat_interval: Duration) -> Self {
+        let seconds = sample.as_secs_f64();
+        Self {
+            count: 1,
+            slow_count: u64::from(sample > heartbeat_interval),
+            last: seconds,
+            min: seconds,
+            max: seconds,
+            sum: seconds,
+            sum_of_squares: seconds * seconds,
+        }
+    }
+
+    /// Combines these samples with later ones.
+    #[must_use]
+    pub fn merge(self, later: Self) -> Self {
+        match (self.count, later.count) {
+            (0, _) => later,
+            (_, 0) => self,
+            _ => Self {
+                count: self.count + later.count,
+                slow_count: self.slow_count + later.slow_count,
+                last: later.last,
+                min: self.min.min(later.min),
+                max: self.max.max(later.max),
+                sum: self.sum + later.sum,
+                sum_of_squares: self.sum_of_squares + later.sum_of_squares,
+            },
+        }
+    }
+
+    /// The mean, or `None` without samples.
+    #[must_use]
+    pub fn mean(&self) -> Option<f64> {
+        (self.count > 0).then(|| self.sum / self.count as f64)
+    }
+
+    /// The standard deviation, or `None` without samples.
+    #[must_use]
+    pub fn standard_deviation(&self) -> Option<f64> {
+        let mean = self.mean()?;
+        Some(
+            (self.sum_of_squares / self.count as f64 - mean * mean)
+                .max(0.0)
+                .sqrt(),
+        )
+    }
+}
+
+/// The samples between two calls of [`LeaderLatency::take_window`].
+#[derive(Clone, Debug, Default)]
+pub struct Window {
+    /// From append to commit.
+    pub commit: Summary,
+    /// Append round trips by follower.
+    pub appends: BTreeMap<MemberId, Summary>,
+    /// Heartbeat round trips by follower.
+    pub heartbeats: BTreeMap<MemberId, Summary>,
+}
+
+/// The measurements of this member's current leadership. Empty on other members.
+#[derive(Default)]
+pub struct LeaderLatency(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    heartbeat_interval: Duration,
+    last_index: LogIndex,
+    commit: Timer,
+    followers: BTreeMap<MemberId, Follower>,
+}
+
+struct Follower {
+    append: Timer,
+    heartbeat: Timer,
+    append_histogram: Arc<Histogram>,
+    heartbeat_histogram: Arc<Histogram>,
+}
+
+#[derive(Default)]
+struct Timer {
+    /// The log index or heartbeat tag that ends the sample, and its start.
+    in_flight: Option<(u64, Instant)>,
+    window: Summary,
+    total: Summary,
+}
+
+impl LeaderLatency {
+    /// Each follower's append round trips since this member became leader.
+    #[must_use]
+    pub fn append_totals(&self) -> BTreeMap<MemberId, Summary> {
+        self.lock().each_follower(|follower| follower.append.total)
+    }
+
+    /// How long each follower has left a heartbeat unanswered; zero if it has not.
+    #[must_use]
+    pub fn silences(&self, now: Instant) -> BTreeMap<MemberId, Duration> {
+        self.lock()
+            .each_follower(|follower| follower.heartbeat.age(now))
+    }
+
+    /// Takes the samples since the last call. An overdue response counts with its age so far, so the latency of a frozen
+    /// follower rises instead of vanishing.
+    pub fn take_window(&self, now: Instant) -> Window {
+        let mut state = self.lock();
+        let interval = state.heartbeat_interval;
+        Window {
+            commit: state.commit.take_window(now, interval),
+            appends: state.each_follower(|it| it.append.take_window(now, interval)),
+            heartbeats: state.each_follower(|it| it.heartbeat.take_window(now, interval)),
+        }
+    }
+
+    /// Starts over after a leader change.
+    pub(crate) fn reset(&self, heartbeat_interval: Duration) {
+        *self.lock() = State {
+            heartbeat_interval,
+            ..State::default()
+        };
+    }
+
+    /// Forgets followers that have left the cluster.
+    pub(crate) fn retain(&self, is_member: impl Fn(MemberId) -> bool) {
+        self.lock().followers.retain(|id, _| is_member(*id));
+    }
+
+    pub(crate) fn sent(&self, message: &Message, now: Instant, metrics: &Metrics) {
+        let (to, mut state) = (MemberId(message.to()), self.lock());
+        let follower = state.followers.entry(to).or_insert_with(|| Follower {
+            append: Timer::default(),
+            heartbeat: Timer::default(),
+            append_histogram: metrics.append_round_trip.with(&[&to.to_string()]),
+            heartbeat_histogram: metrics.heartbeat_round_trip.with(&[&to.to_string()]),
+        });
+        match (message.r#type(), message.entries.last()) {
+            (MessageType::MsgApp, Some(entry)) => follower.append.start(entry.index(), now),
+            (MessageType::MsgHeartbeat, _) => follower.heartbeat.start(tag(message), now),
+            _ => {}
+        }
+    }
+
+    pub(crate) fn received(&self, message: &Message, now: Instant) {
+        let mut state = self.lock();
+        let interval = state.heartbeat_interval;
+        let Some(follower) = state.followers.get_mut(&MemberId(message.from())) else {
+            return;
+        };
+        match message.r#type() {
+            MessageType::MsgAppResp if !message.reject() => {
+                let covers = |index| index <= message.index();
+                follower
+                    .append
+                    .stop_if(covers, now, interval, &follower.append_histogram);
+            }
+            MessageType::MsgHeartbeatResp => {
+                // An overdue heartbeat may have been dropped, so any response ends its sample.
+                let is_overdue = follower.heartbeat.age(now) > interval;
+                let answers = |sent| is_overdue || sent == tag(message);
+                follower
+                    .heartbeat
+                    .stop_if(answers, now, interval, &follower.heartbeat_histogram);
+            }
+            _ => {}
+        }
+    }
+
+    /// Follows the leader's log after a step of consensus.
+    pub(crate) fn log_advanced(
+        &self,
+        last: LogIndex,
+        committed: LogIndex,
+        now: Instant,
+        metrics: &Metrics,
+    ) {
+        let mut state = self.lock();
+        let interval = state.heartbeat_interval;
+        state
+            .commit
+            .stop_if(|index| index <= committed.0, now, interval, &metrics.commit);
+        // Only a new entry starts a sample: an older one has waited for an unknown time.
+        if last > state.last_index.max(committed) {
+            state.commit.start(last.0, now);
+        }
+        state.last_index = last;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    fn each_follower<T>(&mut self, read: impl Fn(&mut Follower) -> T) -> BTreeMap<MemberId, T> {
+        self.followers
+            .iter_mut()
+            .map(|(id, follower)| (*id, read(follower)))
+            .collect()
+    }
+}
+
+impl Timer {
+    fn start(&mut self, awaited: u64, now: Instant) {
+        self.in_flight.get_or_insert((awaited, now));
+    }
+
+    fn stop_if(
+        &mut self,
+        ends: impl FnOnce(u64) -> bool,
+        now: Instant,
+        interval: Duration,
+        histogram: &Histogram,
+    ) {
+        if let Some((_, start)) = self.in_flight.take_if(|(awaited, _)| ends(*awaited)) {
+            let sample = Summary::of(now.saturating_duration_since(start), interval);
+            histogram.observe(sample.last);
+            self.window = self.window.merge(sample);
+            self.total = self.total.merge(sample);
+        }
+    }
+
+    fn age(&self, now: Instant) -> Duration {
+        self.in_flight.map_or(Duration::ZERO, |(_, start)| {
+            now.saturating_duration_since(start)
+        })
+    }
+
+    fn take_window(&mut self, now: Instant, interval: Duration) -> Summary {
+        let (window, age) = (std::mem::take(&mut self.window), self.age(now));
+        if age > interval {
+            window.merge(Summary::of(age, interval))
+        } else {
+            window
+        }
+    }
+}
+
+/// Tells the heartbeats of linearizable reads apart by their context, which followers echo. Periodic heartbeats all look
+/// alike, so a steady round trip above the heartbeat interval is underestimated.
+fn tag(message: &Message) -> u64 {
+    message
+        .context()
+        .iter()
+        .fold(0, |tag: u64, byte| tag.rotate_left(8) ^ u64::from(*byte))
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_proto::raftpb::Entry;
+
+    use super::*;
+
+    const FOLLOWER: MemberId = MemberId(2);
+
+    fn message(kind: MessageType, index: u64) -> Message {
+        Message {
+            r#type: Some(kind as i32),
+            to: Some(FOLLOWER.0),
+            from: Some(FOLLOWER.0),
+            index: Some(index),
+            entries: vec![Entry {
+                index: Some(index),
+                ..Entry::default()
+            }],
+            ..Message::default()
+        }
+    }
+
+    fn leader() -> (LeaderLatency, Metrics, impl Fn(u64) -> Instant) {
+        let (latency, start) = (LeaderLatency::default(), Instant::now());
+        latency.reset(Duration::from_secs(10));
+        (latency, Metrics::new(false), move |seconds| {
+            start + Duration::from_secs(seconds)
+        })
+    }
+
+    #[test]
+    fn append_sample_ends_with_the_acknowledgement_that_covers_it() {
+        let (latency, metrics, at) = leader();
+        latency.sent(&message(MessageType::MsgApp, 5), at(0), &metrics);
+        latency.sent(&message(MessageType::MsgApp, 6), at(1), &metrics);
+        latency.received(&message(MessageType::MsgAppResp, 4), at(2));
+        latency.received(&message(MessageType::MsgAppResp, 6), at(3));
+        latency.sent(&message(MessageType::MsgApp, 7), at(4), &metrics);
+        latency.received(&message(MessageType::MsgAppResp, 7), at(5));
+        let total = latency.append_totals()[&FOLLOWER];
+        assert_eq!((total.count, total.min, total.max), (2, 1.0, 3.0));
+        assert_eq!(total.standard_deviation(), Some(1.0));
+    }
+
+    #[test]
+    fn latency_of_a_frozen_follower_rises() {
+        let (latency, metrics, at) = leader();
+        latency.sent(&message(MessageType::MsgHeartbeat, 0), at(0), &metrics);
+        let means =
+            [5, 20, 30].map(|now| latency.take_window(at(now)).heartbeats[&FOLLOWER].mean());
+        assert_eq!(means, [None, Some(20.0), Some(30.0)]);
+    }
+
+    #[test]
+    fn commit_samples_start_at_new_entries_only() {
+        let (latency, metrics, at) = leader();
+        for (now, last, committed) in [(0, 5, 4), (1, 6, 4), (3, 6, 5), (4, 6, 6)] {
+            latency.log_advanced(LogIndex(last), LogIndex(committed), at(now), &metrics);
+        }
+        assert_eq!(latency.take_window(at(5)).commit.mean(), Some(3.0));
+    }
+}

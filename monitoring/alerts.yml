@@ -1,0 +1,60 @@
+# Prometheus alert rules. The latency threshold of 0.1 s is the default --heartbeat-interval.
+groups:
+  - name: kvorum
+    rules:
+      - alert: KvorumNoLeader
+        expr: etcd_server_has_leader == 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has no leader."
+      - alert: KvorumAlarm
+        expr: etcd_debugging_server_alarms > 0
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} reports the alarm {{ $labels.alarm_type }}."
+      - alert: KvorumMemberDown
+        expr: up == 0 and on (job, instance) last_over_time(kvorum_build_info[1d])
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot be scraped."
+      - alert: KvorumUnstableLeadership
+        expr: sum by (job) (resets(etcd_server_is_leader[15m])) >= 4
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} keeps changing its leader."
+      - alert: KvorumSlowCommits
+        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(kvorum_commit_seconds_bucket[2m]))) > 0.1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} commits slowly."
+      - alert: KvorumSlowFollower
+        expr: histogram_quantile(0.99, sum by (job, instance, To, le) (rate(kvorum_append_round_trip_seconds_bucket[2m]))) > 0.1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} waits for follower {{ $labels.To }}."
+      - alert: KvorumLowSpace
+        expr: etcd_mvcc_db_total_size_in_bytes / (etcd_server_quota_backend_bytes > 0) > 0.8
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} uses over 80 % of its quota."
+      - alert: KvorumFullSoon
+        expr: predict_linear(etcd_mvcc_db_total_size_in_bytes[1h], 86400) > (etcd_server_quota_backend_bytes > 0)
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} reaches its quota within a day."

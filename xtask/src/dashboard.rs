@@ -1,0 +1,20 @@
+//! `cargo xtask dashboard`: runs the checks of the dashboard's front end, which its `package.json` lists.
+
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::{peers, root};
+
+pub(crate) fn check() -> Result<()> {
+    peers::ensure_command("npm", &["nodejs", "npm"])?;
+    for arguments in ["ci --ignore-scripts --no-audit", "run check"] {
+        let status = Command::new("npm")
+            .current_dir(root().join("crates/dashboard/web"))
+            .args(arguments.split(' '))
+            .status()
+            .context("start npm")?;
+        ensure!(status.success(), "npm {arguments}: {status}");
+    }
+    Ok(())
+}
