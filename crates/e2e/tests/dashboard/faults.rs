@@ -44,6 +44,8 @@ fn dashboard_names_the_worst_fault() {
     cluster.kill(1);
     browser.step("sentence", "^n1 is unreachable");
 
+    // Raising the alarm needs a leader.
+    cluster.have_lead(0);
     put("/logs/2", 500_000).unwrap_err();
     browser.step("sentence", "^No space: writes are refused");
     browser.step("audit", "no-space");
