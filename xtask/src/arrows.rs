@@ -15,9 +15,15 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("kvorum-proto", &[]),
     ("kvorum-storage", &["kvorum-proto"]),
     ("kvorum-mvcc", &["kvorum-proto", "kvorum-storage"]),
+    ("kvorum-v2-store", &["kvorum-mvcc"]),
     (
         "kvorum-member",
-        &["kvorum-proto", "kvorum-storage", "kvorum-mvcc"],
+        &[
+            "kvorum-proto",
+            "kvorum-storage",
+            "kvorum-mvcc",
+            "kvorum-v2-store",
+        ],
     ),
     ("kvorum-logging", &[]),
     ("kvorum-metrics", &["kvorum-logging"]),
@@ -69,8 +75,24 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "kvorum-v2",
+        &[
+            "kvorum-auth",
+            "kvorum-config",
+            "kvorum-member",
+            "kvorum-metrics",
+            "kvorum-mvcc",
+            "kvorum-proto",
+            "kvorum-runtime",
+            "kvorum-transport",
+            "kvorum-v2-store",
+        ],
+    ),
+    (
         "kvorum-api",
         &[
+            "kvorum-v2",
+            "kvorum-v2-store",
             "kvorum-auth",
             "kvorum-proto",
             "kvorum-storage",
@@ -101,6 +123,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "kvorum-server",
         &[
             "kvorum-dashboard",
+            "kvorum-v2",
             "kvorum-auth",
             "kvorum-proto",
             "kvorum-mvcc",
@@ -159,6 +182,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
 /// Crates from outside that a pure crate may use; everything else needs a decision here.
 const PURE_OUTSIDE: &[(&str, &[&str])] = &[
     ("kvorum-proto", &["bytes", "prost"]),
+    (
+        "kvorum-v2-store",
+        &["bytes", "chrono", "prost", "serde", "serde_json"],
+    ),
     (
         "kvorum-storage",
         &[

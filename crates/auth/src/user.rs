@@ -13,6 +13,12 @@ impl CallUser {
         Self(Some((name, revision)))
     }
 
+    /// The server itself.
+    #[must_use]
+    pub fn server() -> Self {
+        Self::new(Principal::SERVER.name.into(), Principal::SERVER.revision)
+    }
+
     /// Whether the caller has shown no credentials.
     #[must_use]
     pub fn is_anonymous(&self) -> bool {

@@ -290,6 +290,14 @@ pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
             "write-only", NoEffect("the default is enforced"),
             "Stage of the v2 store's removal. Deprecated; the default is enforced."),
     ]),
+    ("v2 API", &[
+        flag("enable-v2", Bool(|c| &mut c.enable_v2), "false", Works,
+            "Serve the v2 API, and import the v2 data of etcd 3.4 and 3.5."),
+        flag("discovery", Text(|c| &mut c.discovery.url), "", Works,
+            "URL of the new cluster's directory at a v2 discovery service."),
+        flag("discovery-proxy", Text(|c| &mut c.discovery.proxy), "", Works,
+            "HTTP proxy for an http URL in --discovery."),
+    ]),
     ("Security", &[
         flag("cert-file", Path(|c| &mut c.client_tls.cert_file), "", Works,
             "Certificate of the client listeners.").file_key("client-transport-security.cert-file"),

@@ -182,7 +182,8 @@ fn read_environment(
         let discovery = &config.discovery;
         let discovers = !discovery.srv.is_empty()
             || !discovery.srv_name.is_empty()
-            || !discovery.endpoints.is_empty();
+            || !discovery.endpoints.is_empty()
+            || !discovery.url.is_empty();
         if discovers && !is_set("initial-cluster") {
             config.initial_cluster.clear();
         }
@@ -214,7 +215,9 @@ fn read_file(config: &mut Config) -> Result<Sources, Exit> {
     sources.notices.insert(0, line.text("path", path.display()));
     startup::raise_raft_timeouts(config, &mut sources.notices);
     let defaults = Config::defaults();
-    let discovers = !config.discovery.srv.is_empty() || !config.discovery.endpoints.is_empty();
+    let discovers = !config.discovery.srv.is_empty()
+        || !config.discovery.endpoints.is_empty()
+        || !config.discovery.url.is_empty();
     if discovers && config.initial_cluster == defaults.initial_cluster {
         config.initial_cluster.clear();
     }

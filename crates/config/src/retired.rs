@@ -6,16 +6,13 @@
 //! Source: `server/embed/config.go`, `server/etcdmain/config.go` of 3.4 to 3.6.
 
 /// The flags, which are keys of a configuration file as well.
-pub(super) const FLAGS: [&str; 50] = [
+pub(super) const FLAGS: [&str; 47] = [
     "addr",
     "bind-addr",
     "ca-file",
     "debug",
-    "discovery",
     // Still a flag, but no key any more.
     "discovery-fallback",
-    "discovery-proxy",
-    "enable-v2",
     "experimental-auto-compaction-retention",
     "experimental-backend-bbolt-freelist-type",
     "experimental-bootstrap-defrag-threshold-megabytes",
@@ -74,7 +71,6 @@ pub(super) fn refusal(key: &str, value: &str) -> Option<&'static str> {
     match (name, value) {
         // Templates write every key.
         (_, "") => None,
-        ("discovery", _) => Some("the v2 discovery service was removed; use discovery-config"),
         ("proxy", "off" | "false" | "no") => None,
         ("proxy", _) => Some("the v2 proxy was removed; use etcd gateway or grpc-proxy"),
         ("ca-file" | "peer-ca-file", _) => Some("use trusted-ca-file and client-cert-auth"),

@@ -111,6 +111,8 @@ pub struct Config {
     pub auto_compaction_mode: String,
     /// Always `write-only`: etcd 3.7 enforces its default whatever is asked for.
     pub v2_deprecation: String,
+    /// Serve the v2 API.
+    pub enable_v2: bool,
 
     /// TLS of the client listeners.
     pub client_tls: Tls,
@@ -229,6 +231,10 @@ impl Tls {
 /// How founding members find each other.
 #[derive(Clone, Debug, Default)]
 pub struct Discovery {
+    /// URL of the directory at a v2 discovery service.
+    pub url: String,
+    /// HTTP proxy for that service.
+    pub proxy: String,
     /// Domain of the SRV records.
     pub srv: String,
     /// Suffix of the SRV service names.

@@ -119,8 +119,11 @@ fn the_table_holds_every_flag_of_the_release() {
     let (own, of_etcd): (Vec<_>, Vec<_>) =
         flags::all().partition(|flag| flag.name.starts_with("experimental-kvorum-"));
     assert_eq!(texts(own.iter().map(|flag| flag.name)), texts(OWN_FLAGS));
-    let (old, current): (Vec<_>, Vec<_>) =
-        of_etcd.into_iter().partition(|flag| flag.help.is_empty());
+    let is_v2 = |name| ["enable-v2", "discovery", "discovery-proxy"].contains(&name);
+    let (old, current): (Vec<_>, Vec<_>) = of_etcd
+        .into_iter()
+        .filter(|flag| !is_v2(flag.name))
+        .partition(|flag| flag.help.is_empty());
     assert_eq!(texts(old.iter().map(|flag| flag.name)), texts(OLD_FLAGS));
     let names =
         |names: Vec<&'static str>| names.into_iter().collect::<std::collections::BTreeSet<_>>();
@@ -799,7 +802,7 @@ fn variables_of_others_stop_no_start() {
         ("ETCD_BASE_DIR", "/opt"),
         ("ETCD_CONF_FILE", "/opt/etcd.yaml"),
         ("ETCD_ROOT_PASSWORD", "x"),
-        ("ETCD_ENABLE_V2", "true"),
+        ("ETCD_EXPERIMENTAL_ENABLE_V2V3", "true"),
         ("ETCD_LOG_OUTPUT", "stderr"),
         ("ETCD_DATA-DIR", ""),
     ];

@@ -185,6 +185,11 @@ fn check_bootstrap(config: &Config) -> Result<(), Invalid> {
         !discovery.srv.is_empty(),
         !discovery.endpoints.is_empty(),
     ];
+    if !discovery.url.is_empty() && ways.contains(&true) {
+        return invalid(
+            "--discovery cannot be combined with --initial-cluster, --discovery-endpoints or --discovery-srv",
+        );
+    }
     if ways.into_iter().filter(|set| *set).count() > 1 {
         return invalid(
             "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \

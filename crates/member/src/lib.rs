@@ -15,6 +15,7 @@ pub mod core;
 pub mod disk_space;
 pub mod divergence;
 pub mod lease;
+mod legacy_v2;
 pub mod official;
 pub mod quota;
 mod read_view;

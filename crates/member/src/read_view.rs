@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use kvorum_mvcc::View;
 use kvorum_proto::ids::{LogIndex, Term};
+use kvorum_v2_store::LegacyStore;
 
 use crate::alarm::Alarms;
 use crate::auth::AuthStore;
@@ -22,6 +23,16 @@ pub struct ReadView {
     pub cluster: Arc<ClusterState>,
 }
 
+impl ReadView {
+    /// The v2 data of etcd 3.4 or 3.5, unless the keys have it by now.
+    pub fn unimported_v2(&self) -> Option<&Arc<LegacyStore>> {
+        self.cluster
+            .legacy_v2
+            .as_ref()
+            .filter(|store| !store.is_imported(&self.keys))
+    }
+}
+
 /// The replicated state of the cluster itself: everything but keys and leases.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterState {
@@ -35,4 +46,6 @@ pub struct ClusterState {
     pub downgrade: Downgrade,
     /// Users and roles.
     pub auth: Arc<AuthStore>,
+    /// The v2 data of etcd 3.4 or 3.5, from the takeover until it is imported.
+    pub legacy_v2: Option<Arc<LegacyStore>>,
 }

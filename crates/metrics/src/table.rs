@@ -82,6 +82,10 @@ metrics! {
     snap_marshal: Histogram in MILLISECONDS_UP => "etcd_debugging_snap_save_marshalling_duration_seconds", "Time to encode a raft snapshot.";
     snap_save: Histogram in MILLISECONDS_UP => "etcd_debugging_snap_save_total_duration_seconds", "Time to save a raft snapshot.";
     store_expires: Counter => "etcd_debugging_store_expires_total", "Expired keys of the v2 store.";
+    store_reads_failed: Counter["action"] => "etcd_debugging_store_reads_failed_total", "Failed reads of the v2 store.";
+    store_reads: Counter["action"] => "etcd_debugging_store_reads_total", "Reads of the v2 store.";
+    store_writes_failed: Counter["action"] => "etcd_debugging_store_writes_failed_total", "Failed writes of the v2 store.";
+    store_writes: Counter["action"] => "etcd_debugging_store_writes_total", "Writes of the v2 store.";
     store_watch_requests: Counter => "etcd_debugging_store_watch_requests_total", "Watch requests to the v2 store.";
     store_watchers: Gauge => "etcd_debugging_store_watchers", "Watchers of the v2 store.";
     backend_commit: Histogram in MILLISECONDS_UP => "etcd_disk_backend_commit_duration_seconds", "Time to make the manifest of a checkpoint durable.";
@@ -118,6 +122,8 @@ metrics! {
     active_peers: Gauge["Local", "Remote"] => "etcd_network_active_peers", "1 for each peer that is reached.";
     disconnected_peers: Counter["Local", "Remote"] => "etcd_network_disconnected_peers_total", "Connections to peers that were lost.";
     known_peers: Gauge["Local", "Remote"] => "etcd_network_known_peers", "1 for each peer that is known.";
+    appends_received: Counter => "kvorum_raft_appends_received_total", "Append messages received from leaders.";
+    appends_sent: Counter => "kvorum_raft_appends_sent_total", "Append messages sent to followers.";
     peer_received_bytes: Counter["From"] => "etcd_network_peer_received_bytes_total", "Bytes received from peers.";
     peer_received_failures: Counter["From"] => "etcd_network_peer_received_failures_total", "Requests of peers that failed.";
     peer_round_trip: Histogram["To"] in exponential(0.0001, 2.0, 16) => "etcd_network_peer_round_trip_time_seconds", "Time of a question to a peer and its answer.";

@@ -37,6 +37,8 @@ pub struct MemberSettings {
     pub strict_reconfig_check: bool,
     /// Most learners that there may be (`--max-learners`).
     pub learners_max: usize,
+    /// `--enable-v2`.
+    pub serves_v2: bool,
     /// Whether peers get the digests of applied entries (`--experimental-kvorum-digest`).
     pub compares_digests: bool,
     /// Whether gRPC health says `NOT_SERVING` during a defragmentation (`StopGRPCServiceOnDefrag`).

@@ -64,6 +64,10 @@ impl TakeSnapshot for Receiver {
             return Ok(false);
         };
         correct_members(&mut state, &message);
+        if let Some(snapshot) = &message.snapshot {
+            official::receive_v2_data(&mut state, snapshot, self.member.settings().serves_v2)
+                .map_err(|error| NotTaken::Refused(error.to_string()))?;
+        }
         self.install(state, message)
     }
 

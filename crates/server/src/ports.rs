@@ -9,7 +9,7 @@ use tracing::info;
 
 use crate::security::ClientSecurity;
 use kvorum_api::facts::MemberFacts;
-use kvorum_api::http::{GatewayPort, HttpOptions, HttpPort, Paths};
+use kvorum_api::http::{GatewayPort, HttpOptions, HttpPort, Paths, V2Port};
 use kvorum_api::v3::Services;
 use kvorum_config::version;
 use kvorum_config::{Config, Url};
@@ -23,6 +23,7 @@ use kvorum_transport::{
     Address, Caller, Gate, HttpHandler, Listener, ListenerConfig, Server, Service, Settings, Side,
     TlsServer,
 };
+use kvorum_v2::V2Service;
 
 /// What a socket offers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -166,6 +167,7 @@ pub(crate) fn open_to_peers(
 pub(crate) struct Open {
     server: Server,
     gate: Gate,
+    v2: Option<Arc<V2Service>>,
     client_ports: Vec<ClientPort>,
 }
 
@@ -179,9 +181,12 @@ pub(crate) struct ClientPort {
 }
 
 impl Open {
-    /// Begins to serve gRPC.
+    /// Begins to serve gRPC and the v2 API.
     pub(crate) fn serve_clients(&self) {
         self.gate.open();
+        if let Some(v2) = &self.v2 {
+            tokio::spawn(Arc::clone(v2).run());
+        }
     }
 
     /// Where clients are served.
@@ -224,6 +229,19 @@ pub(crate) fn open(
             client_cert_auth: config.client_tls.client_cert_auth,
         })
     };
+    let v2 = config
+        .enable_v2
+        .then(|| Arc::new(V2Service::new(member.clone(), config)));
+    let http = |services| -> Arc<dyn HttpHandler> {
+        match v2.clone() {
+            Some(service) => Arc::new(V2Port {
+                service,
+                others: http(services),
+                options: http_options(config),
+            }),
+            None => http(services),
+        }
+    };
     let mut client_ports = Vec::new();
     let mut listeners = Vec::new();
     for (offer, mut listener) in bound.listeners {
@@ -263,6 +281,7 @@ pub(crate) fn open(
     Open {
         server: Server::start(listeners, settings),
         gate,
+        v2,
         client_ports,
     }
 }

@@ -135,6 +135,7 @@ fn start(
         member: MemberSettings {
             quota: Quota::from_flag(config.quota_backend_bytes),
             request_timeout: bootstrap::request_timeout(config),
+            serves_v2: config.enable_v2,
             strict_reconfig_check: config.strict_reconfig_check,
             learners_max: usize::try_from(config.max_learners).unwrap_or(usize::MAX),
             compares_digests: config.kvorum_digest,

@@ -235,7 +235,13 @@ fn start(disk: &Disk) -> Result<String, Box<dyn std::error::Error>> {
     official::settle(disk, &member)?;
     let opened = wal::open(disk, &member.join("wal"), options())?;
     if disk.exists(&member.join("snap/db"))? {
-        official::take_over(disk, &member, &opened.recovered, local())?;
+        official::take_over(
+            disk,
+            &member,
+            &opened.recovered,
+            local(),
+            official::V2Data::Refuse,
+        )?;
     }
     let directory = Directory::new(disk.clone(), member.join("state"));
     let state = checkpoint::open(&directory, opened.recovered, local())?;
@@ -325,7 +331,13 @@ fn failed_take_over_leaves_the_official_files_as_they_were() {
     drop(opened);
     let before = prepared.files();
     let take_over = |disk: &Disk| -> Result<(), Box<dyn std::error::Error>> {
-        official::take_over(disk, &member(), &recovered, local())?;
+        official::take_over(
+            disk,
+            &member(),
+            &recovered,
+            local(),
+            official::V2Data::Refuse,
+        )?;
         Ok(())
     };
     with_each_failure(&prepared, take_over, |disk, place| {
@@ -622,6 +634,12 @@ fn a_damaged_database_stays_where_it_is() {
     assert!(error.contains("snap/db: page"), "{error}");
     assert!(disk.exists(&path).expect("a look"));
     let opened = wal::open(&disk, &member().join("wal"), options()).expect("the log is whole");
-    let again = official::take_over(&disk, &member(), &opened.recovered, local());
+    let again = official::take_over(
+        &disk,
+        &member(),
+        &opened.recovered,
+        local(),
+        official::V2Data::Refuse,
+    );
     assert!(matches!(again, Err(OfficialError::Database { .. })));
 }

@@ -10,7 +10,9 @@ mod profiles;
 mod query;
 #[cfg(test)]
 mod tests;
+mod v2;
 
 pub use facts::{ActiveAlarm, HealthFacts, ProbeRead, ProbeSink};
 pub use gateway::GatewayPort;
 pub use handler::{HttpOptions, HttpPort, Paths};
+pub use v2::V2Port;

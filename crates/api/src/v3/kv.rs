@@ -15,14 +15,14 @@ use kvorum_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutReque
 use prost::Message;
 use prost::encoding::WireType;
 
-use super::{Api, access, decode, decode_or_answer, malformed, status};
+use super::{Api, access, decode, decode_or_answer, malformed, reserved, status};
 use kvorum_runtime::{Member, requested};
 use kvorum_transport::{
     Body, Call, Code, Credit, REPLY_BYTES_MAX, ReplySink, RequestStream, Status, StreamSink, Turn,
 };
 
 pub(super) fn range(api: &Arc<Api>, turn: &mut Turn, call: Call, message: Bytes, reply: ReplySink) {
-    let request: RangeRequest = decode_or_answer!(message, reply);
+    let mut request: RangeRequest = decode_or_answer!(message, reply);
     if let Err(error) = check::range(&request) {
         return reply.send(Err(status(error)));
     }
@@ -32,7 +32,7 @@ pub(super) fn range(api: &Arc<Api>, turn: &mut Turn, call: Call, message: Bytes,
     let since = Instant::now();
     let run = move || {
         let result = member.look(|view| {
-            authorize_range(&member, &call, view, &request)?;
+            authorize_range(&member, &call, view, &mut request)?;
             execute(&member, &view.keys, &request)
         });
         member.range_answered(since);
@@ -57,9 +57,10 @@ fn authorize_range(
     member: &Member,
     call: &Call,
     view: &ReadView,
-    request: &RangeRequest,
+    request: &mut RangeRequest,
 ) -> Result<(), Status> {
     let RangeRequest { key, range_end, .. } = request;
+    reserved::confine(member, key, range_end).map_err(status)?;
     access::authorize_read(member, call, view, |it| it.check_read(key, range_end)).map_err(status)
 }
 
@@ -101,8 +102,8 @@ pub(super) fn put(api: &Arc<Api>, turn: &mut Turn, call: Call, message: Bytes, r
     if let Err(error) = check::put(&request) {
         return reply.send(Err(status(error)));
     }
-    let payload = Payload::Put(request);
-    access::propose(api, turn, call, (&payload, Some(&message)), reply);
+    let mut payload = Payload::Put(request);
+    propose_write(api, turn, call, (&mut payload, &message), reply);
 }
 
 pub(super) fn delete_range(
@@ -116,8 +117,28 @@ pub(super) fn delete_range(
     if let Err(error) = check::delete_range(&request) {
         return reply.send(Err(status(error)));
     }
-    let payload = Payload::DeleteRange(request);
-    access::propose(api, turn, call, (&payload, Some(&message)), reply);
+    let mut payload = Payload::DeleteRange(request);
+    propose_write(api, turn, call, (&mut payload, &message), reply);
+}
+
+/// Proposes the client's bytes, unless the request has to be changed to spare the reserved keys.
+fn propose_write(
+    api: &Arc<Api>,
+    turn: &mut Turn,
+    call: Call,
+    (payload, message): (&mut Payload, &Bytes),
+    reply: ReplySink,
+) {
+    match reserved::confine_write(&api.member, payload) {
+        Ok(changed) => access::propose(
+            api,
+            turn,
+            call,
+            (&*payload, (!changed).then_some(message)),
+            reply,
+        ),
+        Err(error) => reply.send(Err(status(error))),
+    }
 }
 
 thread_local! {
@@ -135,8 +156,8 @@ pub(super) fn txn(api: &Arc<Api>, turn: &mut Turn, call: Call, message: Bytes, r
     }
     let route = check::txn_route(&request);
     if route == Route::Propose {
-        let payload = Payload::Txn(request);
-        access::propose(api, turn, call, (&payload, Some(&message)), reply);
+        let mut payload = Payload::Txn(request);
+        propose_write(api, turn, call, (&mut payload, &message), reply);
         if let Payload::Txn(request) = payload {
             SPARE_TXN.with_borrow_mut(|spare| spare.put_back(request));
         }
@@ -147,6 +168,7 @@ pub(super) fn txn(api: &Arc<Api>, turn: &mut Turn, call: Call, message: Bytes, r
     let run = move || {
         let started = Instant::now();
         let result = member.look(|view| {
+            reserved::confine_txn(&member, &mut request)?;
             access::authorize_read(&member, &call, view, |it| it.check_txn(&request, None))?;
             kvorum_member::apply::read_txn(&view.keys, &request)
         });
@@ -229,13 +251,13 @@ impl RequestStream for RangeStream {
         };
         let shared = Arc::clone(&self.shared);
         if request.serializable {
-            return shared.begin(&request);
+            return shared.begin(request);
         }
         self.shared
             .api
             .member
             .read_index(turn, move |confirmed| match confirmed {
-                Ok(()) => shared.begin(&request),
+                Ok(()) => shared.begin(request),
                 Err(error) => shared.replies.finish(Err(status(error))),
             });
     }
@@ -255,13 +277,13 @@ impl Sending {
         self.pages.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn begin(self: &Arc<Self>, request: &RangeRequest) {
+    fn begin(self: &Arc<Self>, mut request: RangeRequest) {
         let view = self.api.member.read_view();
-        if let Err(denied) = authorize_range(&self.api.member, &self.call, &view, request) {
+        if let Err(denied) = authorize_range(&self.api.member, &self.call, &view, &mut request) {
             return self.replies.finish(Err(denied));
         }
         let revision = view.keys.current_revision();
-        match Pages::new(view.keys, request, self.api.limits.request_bytes_max) {
+        match Pages::new(view.keys, &request, self.api.limits.request_bytes_max) {
             Ok(pages) => {
                 *self.lock() = Some((revision, pages));
                 self.send();

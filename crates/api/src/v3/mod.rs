@@ -14,6 +14,7 @@ mod maintenance;
 mod methods;
 mod quarantine;
 mod recipes;
+mod reserved;
 mod snapshot;
 mod watch;
 

@@ -7,7 +7,7 @@ use kvorum_mvcc::watch::{Input, StreamId};
 use kvorum_proto::etcdserverpb::WatchRequest;
 use kvorum_proto::etcdserverpb::watch_request::RequestUnion;
 
-use super::{Api, access, decode, requires_leader};
+use super::{Api, access, decode, requires_leader, reserved};
 use kvorum_runtime::Target;
 use kvorum_transport::{Call, Credit, RequestStream, Status, StreamSink, Turn};
 
@@ -46,9 +46,11 @@ impl RequestStream for WatchStream {
         };
         let stream = self.stream;
         let input = match union {
-            Some(RequestUnion::CreateRequest(request)) => {
+            Some(RequestUnion::CreateRequest(mut request)) => {
                 let member = &self.api.member;
-                let user = access::authorize(member, &self.call, |_| Ok(()));
+                let user = access::authorize(member, &self.call, |_| {
+                    reserved::confine_watch(&mut request).map(drop)
+                });
                 return member
                     .watch()
                     .create(stream, request, member.view(), user, Some(credit));

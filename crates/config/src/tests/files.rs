@@ -158,7 +158,6 @@ fn keys_that_set_nothing_may_stand_in_a_file() {
     assert_eq!(
         keys.collect::<Vec<_>>(),
         [
-            "discovery",
             "discovery-fallback",
             "experimental-initial-corrupt-check",
             "proxy"
@@ -169,11 +168,6 @@ fn keys_that_set_nothing_may_stand_in_a_file() {
 
 #[test]
 fn settings_of_older_releases_that_matter_are_refused() {
-    check_refused(
-        "discovery: http://d/token",
-        "configuration file: line 1: unknown key \"discovery\": the v2 discovery service was \
-         removed; use discovery-config",
-    );
     check_refused(
         "proxy: on",
         "configuration file: line 1: unknown key \"proxy\": the v2 proxy was removed; use etcd \

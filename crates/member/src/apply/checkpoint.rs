@@ -7,6 +7,7 @@ use kvorum_proto::ids::LeaseId;
 use kvorum_proto::raftpb;
 use kvorum_storage::checkpoint::Listed;
 use kvorum_storage::segment::{Segment, SegmentId};
+use kvorum_v2_store::LegacyStore;
 
 use super::Effect;
 use super::machine::{Apply, Local};
@@ -46,6 +47,11 @@ impl Apply {
     /// Replaces the members of a state that nobody runs yet.
     pub fn correct_members(&mut self, members: Roster) {
         self.state.cluster_mut().roster = members;
+    }
+
+    /// Replaces the legacy v2 store of a state that is not running yet.
+    pub(crate) fn set_legacy_v2(&mut self, store: Option<Arc<LegacyStore>>) {
+        self.state.cluster_mut().legacy_v2 = store;
     }
 
     /// The voters and learners.

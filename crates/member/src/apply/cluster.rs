@@ -85,6 +85,7 @@ pub(super) fn set_version(
         )));
     }
     let from = state.cluster_mut().version.replace(version);
+    super::v2::seal_if_upgraded(state);
     effects.push(Effect::ClusterVersionChanged { from, to: version });
     Ok(done(state))
 }

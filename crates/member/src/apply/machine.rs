@@ -298,12 +298,14 @@ impl Apply {
         if index != expected {
             return Err(format!("entry {expected} should come next"));
         }
+        let is_v2_write =
+            self.state.cluster().legacy_v2.is_some() && v2::follow(&mut self.state, &entry);
         let kind = entry.r#type.unwrap_or_default();
         let (term, data) = (Term(entry.term()), entry.data.unwrap_or_default());
         let (mut subject, first_effect) = (Subject::Empty, effects.len());
         let (id, result) = match EntryType::try_from(kind) {
-            // What a leader begins its term with.
-            Ok(EntryType::EntryNormal) if data.is_empty() => (RequestId(0), None),
+            // A leader begins its term with an empty entry.
+            Ok(EntryType::EntryNormal) if data.is_empty() || is_v2_write => (RequestId(0), None),
             Ok(EntryType::EntryNormal) => {
                 let request = decode(data, &mut self.spare_txn)?;
                 subject = Subject::of(request.payload.as_ref());

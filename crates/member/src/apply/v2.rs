@@ -1,19 +1,23 @@
 //! Requests of the version 2 API, through which members up to 3.5 tell about themselves: the name
 //! and client URLs of a member, the version of the cluster. They stand in logs of official members
-//! that are taken over. Keys of users were never ours, and a log with them is refused.
+//! that are taken over. Clients' requests go to the legacy store; without one, a log with them is refused.
 //!
 //! Source: etcd v3.5.1, `server/etcdserver/apply_v2.go` (`applyV2Request`), `server.go`
 //! (`applyEntryNormal`); v3.7.1, `server/etcdserver/apply/apply.go` (`v2ToV3Request`).
+
+use std::sync::Arc;
 
 use kvorum_proto::etcdserverpb::Request;
 use kvorum_proto::membershippb::{
     Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest,
 };
+use kvorum_proto::raftpb::Entry;
 use serde::Deserialize;
 
 use super::machine::Refused;
 use super::state::State;
 use super::{Effect, Response, cluster};
+use crate::legacy_v2::{V2Effect, has_v2_store};
 
 /// Where a member's own words stand: `/0/members/<id>/attributes`.
 const MEMBERS: &str = "/0/members/";
@@ -29,6 +33,44 @@ struct Published {
     client_urls: Option<Vec<String>>,
 }
 
+/// Applies an entry to the legacy store, or drops the store once it is imported. Returns whether the entry was a client's
+/// v2 write, which needs no further work.
+#[cold]
+pub(super) fn follow(state: &mut State, entry: &Entry) -> bool {
+    match state
+        .read_view()
+        .unimported_v2()
+        .map(|store| store.import_id())
+    {
+        None => state.cluster_mut().legacy_v2 = None,
+        Some(Some(_sealed)) => return false,
+        Some(None) => {}
+    }
+    let Some(effect) = V2Effect::of(entry, &state.cluster().roster) else {
+        return false;
+    };
+    let (is_write, cluster) = (effect.is_write(), state.cluster_mut());
+    let Some(store) = &mut cluster.legacy_v2 else {
+        return false;
+    };
+    effect.apply(store, cluster.version);
+    is_write
+}
+
+/// Releases the legacy store for the import when the last old member is gone. An unused one is dropped.
+pub(super) fn seal_if_upgraded(state: &mut State) {
+    let (log_index, cluster) = (state.applied.0 + 1, state.cluster_mut());
+    if has_v2_store(cluster.version) {
+        return;
+    }
+    cluster.legacy_v2.take_if(|store| !store.was_used());
+    if let Some(store) = &mut cluster.legacy_v2
+        && store.import_id().is_none()
+    {
+        Arc::make_mut(store).seal(log_index);
+    }
+}
+
 /// Carries a request out.
 pub(super) fn execute(
     state: &mut State,
@@ -36,7 +78,7 @@ pub(super) fn execute(
     effects: &mut Vec<Effect>,
 ) -> Result<Response, Refused> {
     if matches!(request.method.as_str(), "SYNC" | "QGET") {
-        // SYNC expires v2 keys, and there are none. QGET is a read, which `/health` of old members sends through the log.
+        // SYNC concerns only the legacy store. QGET is a read, which `/health` of old members sends through the log.
         return Ok(cluster::done(state));
     }
     let member = request
@@ -64,7 +106,8 @@ pub(super) fn execute(
             cluster::set_version(state, &request, effects)
         }
         (method, _) => Err(Refused::broken(&format_args!(
-            "{method} of {:?} is a request of the version 2 API, which this release does not have",
+            "{method} of {:?} is a request of the version 2 API; to keep v2 data, start with --enable-v2 on the data \
+             directory of an official member",
             request.path
         ))),
     }

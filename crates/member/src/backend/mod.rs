@@ -44,11 +44,13 @@ use kvorum_proto::ids::LeaseId;
 use kvorum_proto::{leasepb, raftpb};
 use kvorum_storage::bolt::schema::{self, RevisionKey};
 use kvorum_storage::segment::Damage;
+use kvorum_v2_store::{LegacyStore, layout, snapshot};
 use prost::Message as _;
 use serde::Serialize;
 
 use crate::cluster::{Member, STORAGE_VERSION, Version};
 use crate::lease::Grants;
+use crate::legacy_v2::has_v2_store;
 use crate::read_view::ReadView;
 
 pub use encode::{BackendError, Encoding, Sizing};
@@ -152,6 +154,11 @@ impl Backend {
         self.view.keys.current_revision()
     }
 
+    /// The v2 data that waits for its import.
+    pub(crate) fn legacy_v2(&self) -> Option<&LegacyStore> {
+        self.view.unimported_v2().map(|store| &**store)
+    }
+
     /// The keys of it.
     pub(crate) fn keys(&self) -> &View {
         &self.view.keys
@@ -197,11 +204,16 @@ impl Backend {
     }
 
     /// The snapshot as official members store it and send it to each other beside the database:
-    /// with the membership in the form of the version 2 API.
+    /// with the membership in the form of the version 2 API, and for 3.4 and 3.5 with clients' v2 data.
     pub fn raft_snapshot(&self) -> raftpb::Snapshot {
-        let cluster = &self.view.cluster;
+        let mut store = v2_store::encode(&self.view.cluster.roster, self.cluster_version());
+        if let Some(legacy) = self.legacy_v2() {
+            snapshot::encode_into(&mut store, legacy.pairs());
+        } else if has_v2_store(Some(self.version)) && self.keys().change(layout::INDEX).is_some() {
+            snapshot::encode_into(&mut store, self.keys());
+        }
         raftpb::Snapshot {
-            data: Some(v2_store::encode(&cluster.roster, self.cluster_version())),
+            data: Some(store.to_string().into()),
             metadata: Some(self.metadata()),
         }
     }

@@ -9,19 +9,17 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use kvorum_proto::ids::MemberId;
+use kvorum_v2_store::snapshot::NEVER;
 use serde_json::{Map, Value, json};
 
 use crate::cluster::{Change, Member, Roster, Version};
 
-/// Expiry time of a node that never expires.
-const NEVER: &str = "0001-01-01T00:00:00Z";
 /// Capacity of the event history, whose empty slots are part of the JSON.
 const EVENTS: usize = 1000;
 
 /// The store of a cluster of this version, without user keys and without events.
-pub(crate) fn encode(roster: &Roster, version: Option<Version>) -> Bytes {
+pub(crate) fn encode(roster: &Roster, version: Option<Version>) -> Value {
     let mut below_members = BTreeMap::new();
     for member in roster.members() {
         let path = format!("/0/members/{:x}", member.id().0);
@@ -55,7 +53,7 @@ pub(crate) fn encode(roster: &Roster, version: Option<Version>) -> Bytes {
         );
     }
     let root = json!({ "0": node("/0", json!(below_cluster)), "1": node("/1", json!({})) });
-    let store = json!({
+    json!({
         "Root": node("/", root),
         "WatcherHub": { "EventHistory": {
             "Queue": { "Events": vec![(); EVENTS], "Size": 0, "Front": 0, "Back": 0, "Capacity": EVENTS },
@@ -64,8 +62,7 @@ pub(crate) fn encode(roster: &Roster, version: Option<Version>) -> Bytes {
         "CurrentIndex": 0,
         "Stats": {},
         "CurrentVersion": 2,
-    });
-    store.to_string().into()
+    })
 }
 
 /// Why a store cannot be read.
@@ -103,17 +100,6 @@ pub(crate) fn decode(store: &[u8]) -> Result<Roster, StoreError> {
         roster.apply(Change::Remove(MemberId(decode_id(id)?)));
     }
     Ok(roster)
-}
-
-/// Whether users stored keys through the version 2 API.
-///
-/// # Errors
-///
-/// [`StoreError`].
-pub(crate) fn has_user_keys(store: &[u8]) -> Result<bool, StoreError> {
-    let store: Value = serde_json::from_slice(store)?;
-    let children = &store["Root"]["Children"]["1"]["Children"];
-    Ok(children.as_object().is_some_and(|keys| !keys.is_empty()))
 }
 
 fn decode_id(text: &str) -> Result<u64, StoreError> {
@@ -168,8 +154,7 @@ mod tests {
             patch: 0,
         };
         let store = encode(&roster, Some(version));
-        assert_eq!(decode(&store).unwrap(), roster);
-        let store: Value = serde_json::from_slice(&store).unwrap();
+        assert_eq!(decode(store.to_string().as_bytes()).unwrap(), roster);
         for (path, expected) in [
             (
                 "/0/members/ab/raftAttributes",
@@ -193,17 +178,5 @@ mod tests {
         let learner = &zero["members"]["Children"]["c"]["Children"];
         assert_eq!(learner.as_object().unwrap().len(), 1, "it has not started");
         assert_eq!(store["Root"]["Children"]["1"]["Children"], json!({}));
-    }
-
-    #[test]
-    fn keys_of_users_are_found() {
-        let check = |below: &str, expected: bool| {
-            let store =
-                format!(r#"{{"Root":{{"Children":{{"0":{{}},"1":{{"Children":{below}}}}}}}}}"#);
-            assert_eq!(has_user_keys(store.as_bytes()).unwrap(), expected);
-        };
-        check("{}", false);
-        check("null", false);
-        check(r#"{"a":{"Value":"b"}}"#, true);
     }
 }

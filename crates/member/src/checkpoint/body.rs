@@ -4,17 +4,22 @@
 //! The second part is what [`Backend`] gives and [`Imported`] takes, so whatever becomes part of a
 //! snapshot is part of a checkpoint by that alone. The bytes are in `docs/formats/checkpoint.md`.
 
+use std::collections::BTreeMap;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kvorum_mvcc::{HashKv, KeptSection, Sizes, StoreImage};
 use kvorum_storage::bolt::schema;
 use kvorum_storage::checkpoint::Manifest;
 use kvorum_storage::segment::SegmentId;
+use kvorum_v2_store::LegacyStore;
 
 use crate::backend::import::{Imported, PairDamage};
 use crate::backend::{Backend, Item};
 
 /// In the place of a bucket's number: what follows is a [`KeptSection`].
 const SECTION: u8 = u8::MAX;
+/// In the place of a bucket's number: a pair of the [`LegacyStore`] follows.
+const LEGACY_V2: u8 = SECTION - 1;
 /// The hash of a section and the number of its bytes.
 const SECTION_BYTES: usize = 12;
 
@@ -55,6 +60,11 @@ pub(super) fn encode_body(backend: &Backend, image: &StoreImage) -> Bytes {
             }
         }
     }
+    for (key, value) in backend.legacy_v2().into_iter().flat_map(LegacyStore::pairs) {
+        out.put_u8(LEGACY_V2);
+        put_bytes(key, &mut out);
+        put_bytes(value, &mut out);
+    }
     for kept in &image.sections {
         out.put_u8(SECTION);
         put_bytes(&kept.segment.0.to_le_bytes(), &mut out);
@@ -70,11 +80,17 @@ pub(super) fn decode(manifest: &Manifest) -> Result<(StoreImage, Imported), Body
     let mut body = manifest.body.clone();
     let mut image = take_image(manifest, &mut body).ok_or(BodyError::Short)?;
     let mut imported = Imported::default();
+    let mut legacy_v2 = BTreeMap::new();
     while body.has_remaining() {
         let number = body.get_u8();
         if number == SECTION {
             let kept = take_section(&mut body).ok_or(BodyError::Short)?;
             image.sections.push(kept);
+            continue;
+        }
+        if number == LEGACY_V2 {
+            let mut next = || take_bytes(&mut body).ok_or(BodyError::Short);
+            legacy_v2.insert(next()?, next()?);
             continue;
         }
         let bucket = schema::BUCKETS.get(usize::from(number));
@@ -86,6 +102,9 @@ pub(super) fn decode(manifest: &Manifest) -> Result<(StoreImage, Imported), Body
             bucket: String::from_utf8_lossy(bucket).into_owned(),
             damage,
         })?;
+    }
+    if !legacy_v2.is_empty() {
+        imported.cluster.legacy_v2 = Some(LegacyStore::from_pairs(legacy_v2).into());
     }
     Ok((image, imported))
 }

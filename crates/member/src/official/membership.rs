@@ -109,7 +109,7 @@ mod tests {
             ..ConfState::default()
         };
         Snapshot {
-            data: Some(v2_store::encode(store, None)),
+            data: Some(v2_store::encode(store, None).to_string().into()),
             metadata: Some(SnapshotMetadata {
                 conf_state: Some(conf_state),
                 index: Some(1),

@@ -36,6 +36,7 @@ mod membership;
 mod snap;
 mod space;
 mod take_over;
+mod v2_data;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -55,6 +56,7 @@ pub use give_back::{GivenBack, give_back};
 pub use membership::corrected_members;
 pub use snap::SnapDamage;
 pub use take_over::{TakenOver, Taking, settle, take_over};
+pub use v2_data::{V2Data, receive_v2_data};
 
 /// Why files could not be taken over or given back. Unless the disk failed, nothing was changed.
 #[derive(Debug, thiserror::Error)]
@@ -107,15 +109,11 @@ pub enum OfficialError {
         /// What is wrong with it.
         damage: SnapDamage,
     },
-    /// Somebody still has keys of the version 2 API.
-    #[error(
-        "{} holds keys of the version 2 API, which no release from 3.6 on serves; \
-         move them to the version 3 API with etcd 3.4 first",
-        file.display()
-    )]
+    /// There is v2 data, and the member would not keep it.
+    #[error("{} or its log holds keys of the version 2 API; start with --enable-v2 to import them from etcd 3.4 or 3.5", directory.display())]
     UserKeys {
-        /// The `.snap` file.
-        file: PathBuf,
+        /// The directory of the `.snap` files.
+        directory: PathBuf,
     },
     /// The data is of a release that we do not know.
     #[error("{} is of version {version}, which is newer than this release", file.display())]

@@ -12,6 +12,7 @@ use kvorum_storage::wal::Recovered;
 
 use super::fill::Files;
 use super::give_back::NEW_SNAP;
+use super::v2_data::{self, V2Data};
 use super::{
     OfficialError, empty_directory, exists, free_name, membership, read_file, remove_directory,
     rename, snap, space, sync_directory, write_file,
@@ -21,6 +22,7 @@ use crate::backend::import::{Changes, ImportError, Imported};
 use crate::backend::v2_store;
 use crate::cluster::{Roster, SERVER_VERSION, Version};
 use crate::consensus::FOUNDING_TERM;
+use crate::legacy_v2::has_v2_store;
 
 /// Where an official server keeps its state, below `member`.
 const SNAP: &str = "snap";
@@ -102,16 +104,27 @@ pub fn take_over<V: Vfs>(
     member: &Path,
     recovered: &Recovered,
     local: Local,
+    v2: V2Data,
 ) -> Result<Taking, OfficialError> {
     let mut database = Database::open(vfs, &member.join(SNAP), recovered)?;
     let state = member.join(STATE);
     let ours = Directory::new(vfs.clone(), state.clone()).manifest()?;
     let ours = ours.map_or(LogIndex(0), |manifest| manifest.index);
-    if ours >= database.imported.applied && ours.0 >= recovered.snapshot.index() {
-        return Ok(Taking::Aside(set_aside(vfs, member)?));
+    let is_as_new = ours >= database.imported.applied && ours.0 >= recovered.snapshot.index();
+    let legacy_v2 = match is_as_new && ours.0 > 0 {
+        true => None,
+        false => v2_data::read(vfs, &member.join(SNAP), recovered, &database.imported, v2)?,
+    };
+    if is_as_new {
+        if legacy_v2.is_none() || recovered.hard_state.commit() == 0 {
+            return Ok(Taking::Aside(set_aside(vfs, member)?));
+        }
+        // The database of a member that only got v2 requests records no entry, so the whole log is replayed.
+        database.imported = Imported::default();
     }
+    database.imported.cluster.legacy_v2 = legacy_v2;
     database.imported.term = database.check(recovered)?;
-    database.check_v2_state(vfs, member, recovered)?;
+    database.correct_members(vfs, member, recovered)?;
     let entries = behind(recovered, database.imported.applied);
     let entries_bytes = entries.iter().map(|entry| entry.data().len() as u64).sum();
     space::check_for_state(vfs, member, &database.path, &database.reader, entries_bytes)?;
@@ -146,7 +159,13 @@ fn make_state<V: Vfs>(
     let version = database.version;
     let mut apply = Apply::restore(local, database.imported, store, Vec::new());
     let replayed = entries.len() as u64;
+    // The v2 store has these entries already, so an empty one absorbs them.
+    let legacy_v2 = apply.cluster().legacy_v2.clone();
+    apply.set_legacy_v2(legacy_v2.as_ref().map(|_| Default::default()));
     replay(&mut apply, entries, &mut files, &file)?;
+    apply.set_legacy_v2(
+        legacy_v2.filter(|store| store.has_data() || has_v2_store(apply.cluster().version)),
+    );
     files.checkpoint(&mut apply)?;
 
     write_file(vfs, &new.join(FORMAT_NAME), format_mark().as_bytes())?;
@@ -278,9 +297,9 @@ impl<F: kvorum_storage::vfs::VfsFile> Database<F> {
         Ok(term)
     }
 
-    /// Refuses keys of the version 2 API, and corrects the members if the database is of a release that
+    /// Corrects the members if the database is of a release that
     /// does not use them itself.
-    fn check_v2_state<V: Vfs>(
+    fn correct_members<V: Vfs>(
         &mut self,
         vfs: &V,
         member: &Path,
@@ -297,9 +316,6 @@ impl<F: kvorum_storage::vfs::VfsFile> Database<F> {
         if start.0 > 0 && exists(vfs, &file)? {
             let state = snap::v2_state(read_file(vfs, &file)?).map_err(damaged)?;
             if !state.is_empty() {
-                if v2_store::has_user_keys(&state).map_err(|error| damaged(error.into()))? {
-                    return Err(OfficialError::UserKeys { file });
-                }
                 let store = v2_store::decode(&state).map_err(|error| damaged(error.into()))?;
                 members = Some(store);
             }

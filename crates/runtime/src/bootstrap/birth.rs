@@ -19,7 +19,7 @@ use kvorum_proto::ids::{ClusterId, MemberId};
 use tracing::{info, warn};
 
 use super::answers::{Answers, is_started, record_of, same_urls};
-use super::{StartError, discovery, election_timeout};
+use super::{StartError, discovery, discovery_v2, election_timeout};
 use crate::Identity;
 use crate::peer::{Dialer, MIN_CLUSTER_VERSION, ask};
 use kvorum_config::{Config, Url};
@@ -140,6 +140,16 @@ async fn with_list(config: &Config) -> Result<Config, StartError> {
         let urls = &config.initial_advertise_peer_urls;
         let own = named_member(&config.name, urls, &config.initial_cluster_token);
         config.initial_cluster = discovery::by_service(&config, own.id()).await?;
+    } else if !config.discovery.url.is_empty() {
+        config
+            .initial_cluster_token
+            .clone_from(&config.discovery.url);
+        let own = named_member(
+            &config.name,
+            &config.initial_advertise_peer_urls,
+            &config.discovery.url,
+        );
+        config.initial_cluster = discovery_v2::find_members(&config, own.id()).await?;
     }
     Ok(config)
 }

@@ -27,7 +27,7 @@ use kvorum_config::{Config, Discovery, Url};
 const REGISTRY: &str = "/_etcd/registry";
 
 /// The pause after a failed call doubles each time, up to this.
-const PAUSE_MAX: Duration = Duration::from_secs(256);
+pub(super) const PAUSE_MAX: Duration = Duration::from_secs(256);
 
 const WRONG_PASSWORD: &str = "etcdserver: authentication failed, invalid user ID or password";
 
@@ -60,6 +60,9 @@ pub enum ServiceError {
     /// A key has no name and URLs.
     #[error("discovery: invalid peer URL")]
     BadUrl,
+    /// A v2 discovery service cannot be used.
+    #[error("discovery: {0}")]
+    V2(String),
     /// The service cannot be called.
     #[error("{0}")]
     Client(#[from] kvorum_client::Error),

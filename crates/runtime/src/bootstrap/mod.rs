@@ -6,6 +6,7 @@
 mod answers;
 mod birth;
 mod discovery;
+mod discovery_v2;
 mod restart;
 mod settings;
 

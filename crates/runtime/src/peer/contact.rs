@@ -71,7 +71,7 @@ impl Contact {
     ///
     /// # Errors
     /// See [`Dialer::dial`].
-    pub(super) async fn dial(&self, dialer: &Dialer) -> io::Result<HttpConnection> {
+    pub(crate) async fn dial(&self, dialer: &Dialer) -> io::Result<HttpConnection> {
         let url = self.picked();
         let dialed = dialer.dial(&url, DIAL_TIMEOUT).await;
         if dialed.is_err() {

@@ -17,7 +17,7 @@ use kvorum_proto::etcdserverpb::{
 use kvorum_proto::ids::LeaseId;
 use tokio::sync::mpsc;
 
-use crate::v3::{Api, access, status};
+use crate::v3::{Api, access, reserved, status};
 use kvorum_runtime::Target;
 use kvorum_transport::{Call, Code, Status};
 
@@ -55,11 +55,12 @@ impl Session {
     /// Proposes a request at once. The future yields its result.
     pub(super) fn propose(
         &self,
-        payload: Payload,
+        mut payload: Payload,
     ) -> impl Future<Output = Result<Response, Status>> + use<> {
         let member = &self.api.member;
-        let proposed = self
-            .principal()
+        let proposed = reserved::confine_write(member, &mut payload)
+            .map_err(refusal)
+            .and(self.principal())
             .map(|user| member.propose_as(user, payload));
         async move { proposed?.await.map_err(refusal) }
     }
@@ -77,13 +78,15 @@ impl Session {
         let member = &self.api.member;
         member.confirm_read().await.map_err(refusal)?;
         let view = member.read_view();
+        let mut request = request.clone();
+        reserved::confine(member, &request.key, &mut request.range_end).map_err(refusal)?;
         let access = view.cluster.auth.access(self.principal()?);
         access
             .check_read(&request.key, &request.range_end)
             .map_err(refusal)?;
         let reply = view
             .keys
-            .range(request)
+            .range(&request)
             .map_err(|error| refusal(error.into()))?;
         Ok(reply.to_message(Some(member.header(view.keys.current_revision()))))
     }
@@ -169,14 +172,14 @@ impl Watch {
             .member
             .watch()
             .open(Target::Inside(sender), false, || api.member.view());
-        let request = WatchCreateRequest {
+        let mut request = WatchCreateRequest {
             key,
             range_end,
             start_revision,
             filters: filter.into_iter().map(|filter| filter as i32).collect(),
             ..WatchCreateRequest::default()
         };
-        let user = session.user.clone();
+        let user = reserved::confine_watch(&mut request).and(session.user.clone());
         api.member
             .watch()
             .create(stream, request, api.member.view(), user, None);

@@ -1,0 +1,73 @@
+//! Keeps v3 clients, root included, away from the keys that hold v2 data and password hashes.
+//!
+//! A request for such a key is refused, and a range that runs into them ends before them. That happens before a request is
+//! proposed, so official members apply the same thing.
+
+use bytes::Bytes;
+use kvorum_member::apply::RequestError;
+use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
+use kvorum_proto::etcdserverpb::request_op::Request;
+use kvorum_proto::etcdserverpb::{TxnRequest, WatchCreateRequest};
+use kvorum_runtime::Member;
+use kvorum_v2_store::layout::{IMPORT, INDEX, PREFIX};
+
+/// Whether the request had to be changed.
+type Confined = Result<bool, RequestError>;
+
+/// Confines a key or range. For a read, call it after taking the view.
+pub(super) fn confine(member: &Member, key: &[u8], range_end: &mut Bytes) -> Confined {
+    confine_if(key, range_end, || {
+        member.settings().serves_v2
+            || member.look(|view| {
+                view.keys.change(INDEX).is_some() || view.keys.change(IMPORT).is_some()
+            })
+    })
+}
+
+/// Confines a watch. v2 data may appear while it runs, so this does not depend on whether there is any.
+pub(super) fn confine_watch(request: &mut WatchCreateRequest) -> Confined {
+    confine_if(&request.key, &mut request.range_end, || true)
+}
+
+pub(super) fn confine_write(member: &Member, payload: &mut Payload) -> Confined {
+    match payload {
+        Payload::Put(put) => confine(member, &put.key, &mut Bytes::new()),
+        Payload::DeleteRange(delete) => confine(member, &delete.key, &mut delete.range_end),
+        Payload::Txn(txn) => confine_txn(member, txn),
+        _ => Ok(false),
+    }
+}
+
+pub(super) fn confine_txn(member: &Member, txn: &mut TxnRequest) -> Confined {
+    let mut changed = false;
+    for compare in &mut txn.compare {
+        changed |= confine(member, &compare.key, &mut compare.range_end)?;
+    }
+    for operation in txn.success.iter_mut().chain(&mut txn.failure) {
+        changed |= match &mut operation.request {
+            Some(Request::RequestRange(range)) => {
+                confine(member, &range.key, &mut range.range_end)?
+            }
+            Some(Request::RequestPut(put)) => confine(member, &put.key, &mut Bytes::new())?,
+            Some(Request::RequestDeleteRange(delete)) => {
+                confine(member, &delete.key, &mut delete.range_end)?
+            }
+            Some(Request::RequestTxn(nested)) => confine_txn(member, nested)?,
+            None => false,
+        };
+    }
+    Ok(changed)
+}
+
+fn confine_if(key: &[u8], range_end: &mut Bytes, is_guarded: impl FnOnce() -> bool) -> Confined {
+    let starts_inside = key.starts_with(PREFIX);
+    let overlaps = starts_inside || range_end[..] == [0] || range_end.starts_with(PREFIX);
+    if !overlaps || !is_guarded() {
+        return Ok(false);
+    }
+    if starts_inside {
+        return Err(RequestError::PermissionDenied);
+    }
+    *range_end = PREFIX.into();
+    Ok(true)
+}

@@ -1,0 +1,228 @@
+//! Discovery through a directory of a v2 API (`--discovery URL`).
+//!
+//! `_config/size` in it says how many members there will be. Each member creates a key with its name and peer URLs, and
+//! the first ones by created index form the cluster.
+//!
+//! Source: etcd v3.4.23, `etcdserver/api/v2discovery/discovery.go`.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::time::Duration;
+
+use kvorum_config::{Config, Url};
+use kvorum_proto::address::Authority;
+use kvorum_proto::ids::MemberId;
+use kvorum_transport::{AnswerBody, OutgoingRequest};
+use serde_json::Value;
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+
+use super::discovery::{DiscoveryError, PAUSE_MAX, ServiceError};
+use crate::peer::Dialer;
+
+/// After this time a request is repeated. That includes a watch, whose connection may have died unnoticed.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
+/// Avoids a busy loop if watches fail at once.
+const WATCH_PAUSE: Duration = Duration::from_millis(250);
+
+/// Returns the members as `--initial-cluster` would list them.
+pub(super) async fn find_members(config: &Config, own: MemberId) -> Result<String, DiscoveryError> {
+    let directory = Directory::new(&config.discovery.url, &config.discovery.proxy)?;
+    let size = directory.size().await?;
+    let urls = config.initial_advertise_peer_urls.iter();
+    let entry = urls
+        .map(|url| format!("{}={url}", config.name))
+        .collect::<Vec<_>>()
+        .join(",");
+    loop {
+        let listing = directory.call("GET", "?quorum=true", "").await?;
+        let mut nodes: Vec<&Value> = listing.json["node"]["nodes"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .collect();
+        nodes.sort_by_key(|node| node["createdIndex"].as_u64());
+        let entries: Vec<&str> = nodes
+            .iter()
+            .filter_map(|node| node["value"].as_str())
+            .take(size)
+            .collect();
+        match (entries.contains(&entry.as_str()), entries.len() == size) {
+            (true, true) => return Ok(join_entries(&entries)?),
+            (false, true) => return Err(ServiceError::Full.into()),
+            (false, false) => directory.register(own, &entry).await?,
+            (true, false) => {
+                info!(
+                    found = entries.len(),
+                    needed = size,
+                    "waiting for other members to register with the discovery service"
+                );
+                let watch = format!(
+                    "?wait=true&recursive=true&waitIndex={}",
+                    listing.index.saturating_add(1)
+                );
+                // However the watch ends, the next listing shows the state.
+                let _ = directory.send("GET", &watch, "").await;
+            }
+        }
+        sleep(WATCH_PAUSE).await;
+    }
+}
+
+fn join_entries(entries: &[&str]) -> Result<String, ServiceError> {
+    let mut names = BTreeSet::new();
+    for entry in entries {
+        let (name, _) = entry.split_once('=').ok_or(ServiceError::BadUrl)?;
+        if !names.insert(name) {
+            return Err(ServiceError::V2(format!("found duplicate name {name:?}")));
+        }
+    }
+    Ok(entries.join(","))
+}
+
+struct Directory {
+    /// The service or the proxy.
+    server: String,
+    /// The directory in a request line: a path, or for a proxy the whole URL.
+    target: String,
+    /// Trusts the system's authorities, not those of the peers.
+    dialer: Dialer,
+}
+
+struct Response {
+    status: u16,
+    index: u64,
+    json: Value,
+}
+
+impl Directory {
+    fn new(url: &str, proxy: &str) -> Result<Self, ServiceError> {
+        let (mut server, mut target) = split_url("--discovery", url)?;
+        if !proxy.is_empty() {
+            if server.starts_with("https:") {
+                return Err(ServiceError::V2(
+                    "--discovery-proxy works only with an http URL in --discovery".to_owned(),
+                ));
+            }
+            target.insert_str(0, &server);
+            server = split_url("--discovery-proxy", proxy)?.0;
+        }
+        Ok(Self {
+            server,
+            target,
+            dialer: Dialer::default(),
+        })
+    }
+
+    async fn size(&self) -> Result<usize, ServiceError> {
+        let response = self.call("GET", "/_config/size", "").await?;
+        if response.status == 404 {
+            return Err(ServiceError::NoSize);
+        }
+        let size = response.json["node"]["value"]
+            .as_str()
+            .and_then(|size| size.trim().parse().ok());
+        size.filter(|size| *size > 0).ok_or(ServiceError::BadSize)
+    }
+
+    async fn register(&self, own: MemberId, entry: &str) -> Result<(), ServiceError> {
+        let escaped: Vec<String> = entry.bytes().map(|byte| format!("%{byte:02X}")).collect();
+        self.call(
+            "PUT",
+            &format!("/{own}?prevExist=false"),
+            &format!("value={}", escaped.concat()),
+        )
+        .await?;
+        // A repeated request finds its own key, so only the value shows a conflict.
+        let stored = self.call("GET", &format!("/{own}?quorum=true"), "").await?;
+        if stored.json["node"]["value"] != entry {
+            return Err(ServiceError::V2(format!("found duplicate id {own}")));
+        }
+        Ok(())
+    }
+
+    /// Repeats a request until the service is available.
+    async fn call(
+        &self,
+        method: &'static str,
+        suffix: &str,
+        form: &str,
+    ) -> Result<Response, ServiceError> {
+        let mut pause = Duration::from_secs(1);
+        loop {
+            let error = match self.send(method, suffix, form).await {
+                Ok(response) => match response.status {
+                    200 | 201 | 404 | 412 if response.json.is_object() => return Ok(response),
+                    status @ (429 | 500..) => format!("HTTP status {status}"),
+                    status => {
+                        let hint =
+                            "--discovery must be the URL of a writable directory of a v2 API";
+                        return Err(ServiceError::V2(format!(
+                            "bad discovery endpoint (HTTP status {status}); {hint}"
+                        )));
+                    }
+                },
+                Err(error) => error.to_string(),
+            };
+            warn!(
+                error,
+                ?pause,
+                "cannot reach the discovery service; trying again"
+            );
+            sleep(pause).await;
+            pause = (2 * pause).min(PAUSE_MAX);
+        }
+    }
+
+    async fn send(&self, method: &'static str, suffix: &str, form: &str) -> io::Result<Response> {
+        let request = OutgoingRequest {
+            method,
+            path: format!("{}{suffix}", self.target),
+            headers: vec![(
+                "Content-Type",
+                "application/x-www-form-urlencoded".to_owned(),
+            )],
+            body: AnswerBody::Whole(form.to_owned().into()),
+        };
+        let exchange = async {
+            let mut connection = self.dialer.dial(&self.server, REQUEST_TIMEOUT).await?;
+            let response = connection.send(request).await?;
+            let index = response
+                .header("x-etcd-index")
+                .and_then(|index| index.parse().ok());
+            let body = response
+                .body
+                .whole(RESPONSE_BYTES_MAX)
+                .await
+                .map_err(io::Error::other)?;
+            Ok(Response {
+                status: response.status,
+                index: index.unwrap_or(0),
+                json: serde_json::from_slice(&body).unwrap_or_default(),
+            })
+        };
+        timeout(REQUEST_TIMEOUT, exchange).await?
+    }
+}
+
+/// Splits a URL into its origin, with an explicit port, and its path.
+fn split_url(flag: &str, url: &str) -> Result<(String, String), ServiceError> {
+    let invalid = |reason: String| ServiceError::V2(format!("invalid {flag}: {reason}"));
+    let url = url.trim().trim_end_matches('/');
+    let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
+    if rest.contains(['?', '#', '@', ' ']) {
+        return Err(invalid(
+            "the URL must not have a query, a user or spaces".to_owned(),
+        ));
+    }
+    let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    let port = match Authority::parse(authority).map_err(invalid)?.port {
+        Some(_) => "",
+        None if scheme == "https" => ":443",
+        None => ":80",
+    };
+    let origin = format!("{scheme}://{authority}{port}");
+    Url::parse(&origin).map_err(|error| invalid(error.to_string()))?;
+    Ok((origin, path.to_owned()))
+}

@@ -1,0 +1,217 @@
+//! The rules for writes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use prost::Message as _;
+
+use crate::error::{Code, Error};
+use crate::node::{Action, Event, Node};
+use crate::tree::{Tree, find_with};
+use crate::write::Write;
+use crate::{layout, path};
+
+/// A batch takes no more writes once it has this many events, or bytes.
+const EVENTS_MAX: usize = 500;
+const BYTES_MAX: usize = 1 << 20;
+const _: () = assert!(EVENTS_MAX as u64 <= layout::HISTORY_EVENTS);
+
+/// A change of reserved keys.
+#[derive(Debug)]
+pub enum KeyChange {
+    /// Sets a key to a value.
+    Put(Bytes, Bytes),
+    /// Deletes a key.
+    Delete(Bytes),
+    /// Deletes all keys with a prefix.
+    DeletePrefix(Bytes),
+}
+
+/// Writes on top of a tree, each of which sees the earlier ones.
+///
+/// Invariant: no changed node is below a removed directory. So the batch changes no key twice.
+pub struct Batch<'a, T> {
+    tree: &'a T,
+    index: u64,
+    /// Changed nodes by key; `None` if removed.
+    nodes: BTreeMap<Bytes, Option<Node>>,
+    removed_directories: BTreeSet<Bytes>,
+    events: Vec<KeyChange>,
+    bytes: usize,
+}
+
+impl<'a, T: Tree> Batch<'a, T> {
+    /// An empty batch.
+    pub fn new(tree: &'a T) -> Self {
+        Self {
+            tree,
+            index: tree.index(),
+            nodes: BTreeMap::new(),
+            removed_directories: BTreeSet::new(),
+            events: Vec::new(),
+            bytes: 0,
+        }
+    }
+
+    /// Runs a write whose path is clean. Returns `None` if it has to wait for the next batch, which never happens to
+    /// the first write.
+    pub fn run(&mut self, write: &Write) -> Option<Result<Event, Error>> {
+        self.admits(write)
+            .then(|| self.execute(write).map_err(|error| error.at(self.index)))
+    }
+
+    /// Returns the keys to change; none if all writes failed. Events are in the order of their indexes.
+    pub fn into_changes(self) -> Vec<KeyChange> {
+        let mut changes = self.events;
+        if changes.is_empty() {
+            return changes;
+        }
+        changes.push(KeyChange::Put(
+            layout::INDEX.into(),
+            layout::number(self.index),
+        ));
+        changes.extend(self.nodes.into_iter().map(|(key, node)| match node {
+            Some(node) => KeyChange::Put(key, node.encode_to_vec().into()),
+            None => KeyChange::Delete(key),
+        }));
+        let directories = self.removed_directories.iter();
+        changes.extend(directories.map(|path| KeyChange::DeletePrefix(layout::descendants(path))));
+        changes
+    }
+
+    fn admits(&self, write: &Write) -> bool {
+        let is_full = self.events.len() >= EVENTS_MAX || self.bytes >= BYTES_MAX;
+        let mut directories = path::ancestors(&write.path).chain([&write.path[..]]);
+        if is_full || directories.any(|path| self.removed_directories.contains(path)) {
+            return false;
+        }
+        if !write.action().removes() {
+            return true;
+        }
+        let below = layout::descendants(&write.path);
+        let end = layout::end_of(&below);
+        self.nodes.range(below..end).next().is_none()
+    }
+
+    fn execute(&mut self, write: &Write) -> Result<Event, Error> {
+        let (action, index) = (write.action(), self.index + 1);
+        let path: Bytes = match write.method.as_str() {
+            "POST" => path::join(&write.path, format!("{index:020}").as_bytes()).into(),
+            _ => write.path.clone(),
+        };
+        if path == path::KEYS && action != Action::CompareAndDelete {
+            return Err(Code::RootReadOnly.because("/"));
+        }
+        let is_refresh = write.is_refresh && action != Action::Create && !action.removes();
+        let creates = matches!(action, Action::Set | Action::Create);
+        let previous = match find_with(&path, |path| self.node(path)) {
+            Err(error) if error.code == Code::KeyNotFound && creates && !is_refresh => None,
+            found => Some(found?),
+        };
+        let mut node = Node {
+            created: index,
+            modified: index,
+            expiry: write.expiry,
+            is_directory: write.is_directory,
+            value: Some(write.value.clone()),
+        };
+        if let Some(previous) = &previous {
+            self.check(write, &path, previous)?;
+            if is_refresh {
+                node.value.clone_from(&previous.value);
+            }
+            if !creates {
+                node.created = previous.created;
+                node.is_directory = previous.is_directory;
+            }
+        }
+        if action.removes() {
+            node.expiry = 0;
+        }
+        if action.removes() || node.is_directory {
+            node.value = None;
+        }
+        let event = Event {
+            action: action.into(),
+            path,
+            node,
+            previous,
+            is_refresh,
+            time: write.time,
+        };
+        self.record(&event);
+        Ok(event)
+    }
+
+    /// Checks a write against the existing node.
+    fn check(&self, write: &Write, path: &[u8], node: &Node) -> Result<(), Error> {
+        let code = match (write.action(), node.is_directory) {
+            (Action::Create, _) => Code::NodeExists,
+            (Action::Expire, _) if (1..=write.time).contains(&node.expiry) => return Ok(()),
+            (Action::Expire, _) => Code::CompareFailed,
+            (_, false) => return compare(write, node),
+            (Action::Update, true) if write.value.is_empty() => return Ok(()),
+            (Action::Delete, true) if write.is_recursive => return Ok(()),
+            (Action::Delete, true) if write.is_directory => {
+                if !self.tree.has_children(path) {
+                    return Ok(());
+                }
+                Code::DirectoryNotEmpty
+            }
+            (_, true) => Code::NotFile,
+        };
+        Err(code.about(path))
+    }
+
+    fn record(&mut self, event: &Event) {
+        self.index = event.index();
+        if event.previous.is_none() {
+            for ancestor in path::ancestors(&event.path) {
+                if self.node(ancestor).is_none() {
+                    self.set(ancestor, Some(Node::directory(self.index)));
+                }
+            }
+        }
+        let mut node = event.node.clone();
+        if node.is_directory {
+            // In etcd, a new TTL does not change the stored index of a directory.
+            node.modified = node.created;
+        }
+        self.set(&event.path, (!event.action().removes()).then_some(node));
+        if event.removes_directory() {
+            self.removed_directories.insert(event.path.clone());
+        }
+        let encoded = event.encode_to_vec();
+        self.bytes += encoded.len();
+        self.events
+            .push(KeyChange::Put(layout::event(self.index), encoded.into()));
+    }
+
+    fn node(&self, path: &[u8]) -> Option<Node> {
+        match self.nodes.get(&layout::node(path)) {
+            Some(changed) => changed.clone(),
+            None => self.tree.node(path),
+        }
+    }
+
+    fn set(&mut self, path: &[u8], node: Option<Node>) {
+        let key = layout::node(path);
+        self.bytes += key.len() + node.as_ref().map_or(0, Node::encoded_len);
+        self.nodes.insert(key, node);
+    }
+}
+
+fn compare(write: &Write, file: &Node) -> Result<(), Error> {
+    let mut failures = Vec::new();
+    let value = file.value.as_deref().unwrap_or_default();
+    if !write.previous_value.is_empty() && write.previous_value != value {
+        failures.push([b"[".as_slice(), &write.previous_value, b" != ", value, b"]"].concat());
+    }
+    if write.previous_index != 0 && write.previous_index != file.modified {
+        failures.push(format!("[{} != {}]", write.previous_index, file.modified).into_bytes());
+    }
+    if failures.is_empty() {
+        return Ok(());
+    }
+    Err(Code::CompareFailed.because(failures.join(&b' ')))
+}

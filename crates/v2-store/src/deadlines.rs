@@ -1,0 +1,62 @@
+//! The nodes that have a TTL, ordered by expiry.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use prost::Message as _;
+
+use crate::layout;
+use crate::node::{Event, Node};
+use crate::tree::Tree;
+use crate::write::Write;
+
+/// Expiry times and paths. Entries of nodes that were removed with their directory stay until they are due.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Deadlines(BTreeSet<(i64, Bytes)>);
+
+impl Deadlines {
+    /// Reads all nodes of a tree.
+    pub fn scan(tree: &impl Tree) -> Self {
+        let pairs = tree.scan(layout::NODES.into(), usize::MAX).into_iter();
+        let deadlines = pairs.filter_map(|(key, value)| {
+            let expiry = Node::decode(value).ok()?.expiry;
+            (expiry != 0).then(|| (expiry, layout::path_of(&key)))
+        });
+        Self(deadlines.collect())
+    }
+
+    /// Follows a change of the tree.
+    pub fn observe(&mut self, event: &Event) {
+        if let Some(previous) = &event.previous {
+            self.0.remove(&(previous.expiry, event.path.clone()));
+        }
+        if event.node.expiry != 0 {
+            // A copy, so that the entry does not keep the whole event in memory.
+            self.0
+                .insert((event.node.expiry, Bytes::copy_from_slice(&event.path)));
+        }
+    }
+
+    /// Returns up to `limit` writes that remove the nodes due at `time`, oldest first. `tree` must contain all observed
+    /// events.
+    pub fn due(&mut self, tree: &impl Tree, time: i64, limit: usize) -> Vec<Write> {
+        let (mut writes, mut stale) = (Vec::new(), Vec::new());
+        for (expiry, path) in &self.0 {
+            if *expiry > time || writes.len() == limit {
+                break;
+            }
+            if tree.node(path).is_some_and(|node| node.expiry == *expiry) {
+                writes.push(Write {
+                    time,
+                    ..Write::new("SYNC", path.clone())
+                });
+            } else {
+                stale.push((*expiry, path.clone()));
+            }
+        }
+        for entry in stale {
+            self.0.remove(&entry);
+        }
+        writes
+    }
+}

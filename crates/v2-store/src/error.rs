@@ -1,0 +1,81 @@
+//! Errors of the keys API.
+
+/// The `errorCode` of a response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)] // `message` describes each code.
+pub enum Code {
+    KeyNotFound = 100,
+    CompareFailed = 101,
+    NotFile = 102,
+    NotDirectory = 104,
+    NodeExists = 105,
+    RootReadOnly = 107,
+    DirectoryNotEmpty = 108,
+    Unauthorized = 110,
+    PrevValueRequired = 201,
+    InvalidTtl = 202,
+    InvalidIndex = 203,
+    InvalidField = 209,
+    InvalidForm = 210,
+    RefreshWithValue = 211,
+    RefreshWithoutTtl = 212,
+    Internal = 300,
+    HistoryCleared = 401,
+}
+
+impl Code {
+    /// etcd's text for the code.
+    pub fn message(self) -> &'static str {
+        match self {
+            Self::KeyNotFound => "Key not found",
+            Self::CompareFailed => "Compare failed",
+            Self::NotFile => "Not a file",
+            Self::NotDirectory => "Not a directory",
+            Self::NodeExists => "Key already exists",
+            Self::RootReadOnly => "Root is read only",
+            Self::DirectoryNotEmpty => "Directory not empty",
+            Self::Unauthorized => "The request requires user authentication",
+            Self::PrevValueRequired => "PrevValue is Required in POST form",
+            Self::InvalidTtl => "The given TTL in POST form is not a number",
+            Self::InvalidIndex => "The given index in POST form is not a number",
+            Self::InvalidField => "Invalid field",
+            Self::InvalidForm => "Invalid POST form",
+            Self::RefreshWithValue => "Value provided on refresh",
+            Self::RefreshWithoutTtl => "A TTL must be provided on refresh",
+            Self::Internal => "Raft Internal Error",
+            Self::HistoryCleared => "The event in requested index is outdated and cleared",
+        }
+    }
+
+    /// An error with this code and no index.
+    pub fn because(self, cause: impl Into<Vec<u8>>) -> Error {
+        Error {
+            code: self,
+            cause: cause.into(),
+            index: 0,
+        }
+    }
+
+    /// An error about the node at `path`.
+    pub(crate) fn about(self, path: &[u8]) -> Error {
+        self.because(crate::path::external(path))
+    }
+}
+
+/// A refused request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Error {
+    /// The kind of error.
+    pub code: Code,
+    /// The path or parameter at fault.
+    pub cause: Vec<u8>,
+    /// The index of the tree at that time; 0 if the request never reached it.
+    pub index: u64,
+}
+
+impl Error {
+    /// Sets the index.
+    pub fn at(self, index: u64) -> Self {
+        Self { index, ..self }
+    }
+}

@@ -1,0 +1,176 @@
+//! The v2 store of a cluster that still has members of etcd 3.4 or 3.5.
+//!
+//! Those members keep v2 data outside the v3 keys, and all members must agree on the v3 keys. So the data waits here, and
+//! follows the v2 requests in the log, until the last old member is gone. Then it is sealed and imported.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::batch::{Batch, KeyChange};
+use crate::deadlines::Deadlines;
+use crate::node::NANOS_PER_SECOND;
+use crate::tree::Tree;
+use crate::write::Write;
+use crate::{layout, path};
+
+/// etcd takes an expiry before the year 2000 for an overflow, and makes the node permanent.
+const EXPIRY_MIN: i64 = 946_684_800 * NANOS_PER_SECOND;
+
+/// A tree in memory, as the keys that the import will write.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LegacyStore {
+    pairs: BTreeMap<Bytes, Bytes>,
+    deadlines: Deadlines,
+}
+
+impl Default for LegacyStore {
+    /// The store before the first log entry.
+    fn default() -> Self {
+        Self::from_pairs(BTreeMap::from([(layout::INDEX.into(), layout::number(0))]))
+    }
+}
+
+impl LegacyStore {
+    /// The inverse of [`pairs`](Self::pairs).
+    pub fn from_pairs(pairs: BTreeMap<Bytes, Bytes>) -> Self {
+        Self {
+            deadlines: Deadlines::scan(&pairs),
+            pairs,
+        }
+    }
+
+    /// The whole state. It can be read as a [`Tree`].
+    pub fn pairs(&self) -> &BTreeMap<Bytes, Bytes> {
+        &self.pairs
+    }
+
+    /// Whether there are keys or users.
+    pub fn has_data(&self) -> bool {
+        self.pairs.has_children(path::KEYS) || self.pairs.has_children(path::USERS.as_bytes())
+    }
+
+    /// Whether there is any trace of a client.
+    pub fn was_used(&self) -> bool {
+        self.has_data() || !self.pairs.scan(layout::EVENTS.into(), 1).is_empty()
+    }
+
+    /// Applies a client's request from the log. One that fails has failed on the old members too.
+    pub fn apply(&mut self, mut write: Write) {
+        write.path = path::clean(&write.path).into();
+        if write.expiry < EXPIRY_MIN {
+            write.expiry = 0;
+        }
+        let mut batch = Batch::new(&self.pairs);
+        if let Some(Ok(event)) = batch.run(&write) {
+            self.deadlines.observe(&event);
+        }
+        let changes = batch.into_changes();
+        change(&mut self.pairs, changes);
+    }
+
+    /// Removes the nodes that have expired by `time`.
+    pub fn expire(&mut self, time: i64) {
+        for write in self.deadlines.due(&self.pairs, time, usize::MAX) {
+            self.apply(write);
+        }
+    }
+
+    /// Skips indexes that etcd spends on its membership records.
+    pub fn skip_indexes(&mut self, count: u64) {
+        let index = layout::number(self.pairs.index() + count);
+        self.pairs.insert(layout::INDEX.into(), index);
+    }
+
+    /// Ends all changes. `log_index` is the same on every member, and identifies the import.
+    pub fn seal(&mut self, log_index: u64) {
+        self.pairs
+            .insert(layout::IMPORT.into(), layout::number(log_index));
+    }
+
+    /// The value for [`layout::IMPORT`], once the store is sealed.
+    pub fn import_id(&self) -> Option<Bytes> {
+        self.pairs.value(layout::IMPORT)
+    }
+
+    /// Whether the import into `target` is complete. It writes its id first and the index last.
+    pub fn is_imported(&self, target: &impl Tree) -> bool {
+        let id = self.import_id();
+        id.is_some() && target.value(layout::IMPORT) == id && target.value(layout::INDEX).is_some()
+    }
+}
+
+fn change(pairs: &mut BTreeMap<Bytes, Bytes>, changes: Vec<KeyChange>) {
+    for change in changes {
+        match change {
+            KeyChange::Put(key, value) => drop(pairs.insert(key, value)),
+            KeyChange::Delete(key) => drop(pairs.remove(&key)),
+            KeyChange::DeletePrefix(prefix) => {
+                for (key, _) in Tree::scan(pairs, prefix, usize::MAX) {
+                    pairs.remove(&key);
+                }
+            }
+        }
+    }
+}
+
+impl Tree for BTreeMap<Bytes, Bytes> {
+    fn value(&self, key: &[u8]) -> Option<Bytes> {
+        self.get(key).cloned()
+    }
+
+    fn scan(&self, prefix: Bytes, limit: usize) -> Vec<(Bytes, Bytes)> {
+        let end = layout::end_of(&prefix);
+        let pairs = self.range(prefix..end).take(limit);
+        pairs
+            .map(|(key, value)| (key.clone(), value.clone()))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the results and the final state of `writes` in batches of at most `size`.
+    fn run(mut writes: &[&Write], size: usize) -> impl PartialEq + std::fmt::Debug + use<> {
+        let (mut pairs, mut results) = (BTreeMap::new(), Vec::new());
+        while !writes.is_empty() {
+            let mut batch = Batch::new(&pairs);
+            let done: Vec<_> = writes
+                .iter()
+                .take(size)
+                .map_while(|write| batch.run(write))
+                .collect();
+            writes = &writes[done.len()..];
+            results.extend(done);
+            let changes = batch.into_changes();
+            change(&mut pairs, changes);
+        }
+        (results, pairs)
+    }
+
+    #[test]
+    fn batching_does_not_change_any_sequence_of_four_writes() {
+        let choices = ["/1/a", "/1/a/b", "/1/a/b/c"].map(|path| {
+            [
+                Write::new("PUT", path),
+                Write::new("POST", path),
+                Write {
+                    is_directory: true,
+                    ..Write::new("DELETE", path)
+                },
+                Write {
+                    is_recursive: true,
+                    ..Write::new("DELETE", path)
+                },
+            ]
+        });
+        let choices = choices.as_flattened();
+        let count = choices.len();
+        for number in 0..count.pow(4) {
+            let writes = [0, 1, 2, 3].map(|digit| &choices[number / count.pow(digit) % count]);
+            assert_eq!(run(&writes, 4), run(&writes, 1), "{writes:?}");
+        }
+    }
+}

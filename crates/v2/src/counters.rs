@@ -1,0 +1,63 @@
+//! The counts behind `/v2/stats/store` and the `etcd_debugging_store_*` metrics.
+
+use std::sync::Arc;
+
+use kvorum_metrics::{Counter, Metrics};
+use kvorum_v2_store::Action;
+
+pub(crate) struct Outcomes {
+    /// Includes the failures, as in etcd.
+    total: Arc<Counter>,
+    failed: Arc<Counter>,
+}
+
+impl Outcomes {
+    pub(crate) fn count(&self, succeeded: bool) {
+        self.total.increment();
+        if !succeeded {
+            self.failed.increment();
+        }
+    }
+
+    pub(crate) fn successes(&self) -> u64 {
+        self.total.value().saturating_sub(self.failures())
+    }
+
+    pub(crate) fn failures(&self) -> u64 {
+        self.failed.value()
+    }
+}
+
+pub(crate) struct Counters {
+    reads: [Outcomes; 2],
+    writes: Vec<Outcomes>,
+}
+
+impl Counters {
+    pub(crate) fn new(metrics: &Metrics) -> Self {
+        let reads = ["get", "getRecursive"].map(|action| Outcomes {
+            total: metrics.store_reads.with(&[action]),
+            failed: metrics.store_reads_failed.with(&[action]),
+        });
+        let actions = Action::ALL
+            .into_iter()
+            .filter(|action| *action != Action::Expire);
+        let writes = actions.map(|action| Outcomes {
+            total: metrics.store_writes.with(&[action.name()]),
+            failed: metrics.store_writes_failed.with(&[action.name()]),
+        });
+        Self {
+            reads,
+            writes: writes.collect(),
+        }
+    }
+
+    pub(crate) fn reads(&self, is_recursive: bool) -> &Outcomes {
+        &self.reads[usize::from(is_recursive)]
+    }
+
+    /// The counts for an action of clients. Expiries have a metric of their own.
+    pub(crate) fn writes(&self, action: Action) -> &Outcomes {
+        &self.writes[action as usize]
+    }
+}

@@ -1,0 +1,40 @@
+//! Removes nodes whose TTL is over.
+
+use std::time::Duration;
+
+use kvorum_v2_store::NANOS_PER_SECOND;
+
+use crate::state::State;
+use crate::{clock, writer};
+
+/// How often [`remove_due`] runs, as in etcd.
+pub(crate) const INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long a follower leaves an expired node to the leader, which may not serve v2.
+const FOLLOWER_DELAY_NANOS: i64 = 2 * NANOS_PER_SECOND;
+
+/// Returns when nothing is due, or nothing can be removed for now.
+pub(crate) async fn remove_due(state: &State) {
+    let delay = if state.member.is_leader() {
+        0
+    } else {
+        FOLLOWER_DELAY_NANOS
+    };
+    let time = clock::now() - delay;
+    loop {
+        let due = state
+            .deadlines()
+            .due(&state.member.view(), time, writer::WAITING_MAX);
+        let mut outcomes = Vec::new();
+        for write in due {
+            outcomes.push(state.writer.enqueue(write).await);
+        }
+        let mut removed_any = false;
+        for outcome in outcomes {
+            removed_any |= matches!(outcome.await, Ok(Ok(_)));
+        }
+        if !removed_any {
+            return;
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! The parameters of a request to the keys API.
+//!
+//! Source: etcd v3.4.23, `etcdserver/api/v2http/client.go` (`parseKeyRequest`), also for the order of the checks.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use kvorum_transport::HttpRequest;
+use kvorum_v2_store::{Code, Error, NANOS_PER_SECOND, Write, path};
+
+use crate::clock;
+
+/// Limits a key's length times its depth, because each missing parent is stored under its full path.
+const PATH_COST_MAX: usize = 4 << 20;
+
+pub(crate) struct KeyRequest {
+    /// Reads use only its path and `is_recursive`.
+    pub(crate) write: Write,
+    pub(crate) wait: bool,
+    pub(crate) wait_index: u64,
+    pub(crate) stream: bool,
+    pub(crate) quorum: bool,
+    pub(crate) no_value_on_success: bool,
+}
+
+impl KeyRequest {
+    pub(crate) fn parse(request: &HttpRequest, key: &[u8], body: &[u8]) -> Result<Self, Error> {
+        if key.len() * path::ancestors(key).count() > PATH_COST_MAX {
+            return Err(Code::InvalidField.because("the key is nested too deeply"));
+        }
+        let form = Form::parse(request, body)?;
+        let mut write = Write::new(&request.method, [path::KEYS, &path::clean(key)].concat());
+        write.time = clock::now();
+        write.value = form.bytes("value");
+        write.previous_value = form.bytes("prevValue");
+        write.previous_index = form.number("prevIndex", Code::InvalidIndex)?;
+        let wait_index = form.number("waitIndex", Code::InvalidIndex)?;
+        write.is_recursive = form.flag("recursive")?;
+        // Listings are always sorted.
+        form.flag("sorted")?;
+        let wait = form.flag("wait")?;
+        write.is_directory = form.flag("dir")?;
+        let (quorum, stream) = (form.flag("quorum")?, form.flag("stream")?);
+        if wait && request.method != "GET" {
+            return Err(Code::InvalidField.because("\"wait\" can only be used with GET requests"));
+        }
+        if form.get("prevValue").is_some_and(<[u8]>::is_empty) {
+            return Err(Code::PrevValueRequired.because("\"prevValue\" cannot be empty"));
+        }
+        let no_value_on_success = form.flag("noValueOnSuccess")?;
+        let has_ttl = form.get("ttl").is_some_and(|ttl| !ttl.is_empty());
+        if has_ttl {
+            let ttl =
+                i128::from(form.number("ttl", Code::InvalidTtl)?) * i128::from(NANOS_PER_SECOND);
+            // A time after the year 2262 means never.
+            write.expiry = i64::try_from(i128::from(write.time) + ttl).unwrap_or(0);
+        }
+        write.previous_exists = form.optional_flag("prevExist")?;
+        write.is_refresh = form.optional_flag("refresh")? == Some(true);
+        if write.is_refresh && !write.value.is_empty() {
+            return Err(Code::RefreshWithValue.because("A value was provided on a refresh"));
+        }
+        if write.is_refresh && !has_ttl {
+            return Err(Code::RefreshWithoutTtl.because("No TTL value set"));
+        }
+        Ok(Self {
+            write,
+            wait,
+            wait_index,
+            stream,
+            quorum,
+            no_value_on_success,
+        })
+    }
+}
+
+type Decoded<'a> = Cow<'a, [u8]>;
+
+/// Names and values. The first of a name counts, and the body comes before the query.
+struct Form<'a>(Vec<(Decoded<'a>, Decoded<'a>)>);
+
+impl<'a> Form<'a> {
+    fn parse(request: &'a HttpRequest, body: &'a [u8]) -> Result<Self, Error> {
+        const PARAMETERS_MAX: usize = 1000;
+        let has_form = matches!(request.method.as_str(), "PUT" | "POST")
+            && media_type(request).eq_ignore_ascii_case("application/x-www-form-urlencoded");
+        let sources = has_form
+            .then_some(body)
+            .into_iter()
+            .chain([request.query.as_bytes()]);
+        let mut pairs = Vec::new();
+        for pair in sources.flat_map(|source| source.split(|byte| *byte == b'&')) {
+            if pairs.len() > PARAMETERS_MAX {
+                return Err(Code::InvalidForm.because("too many parameters"));
+            }
+            let mut parts = pair.splitn(2, |byte| *byte == b'=');
+            let mut next = || unescape(parts.next().unwrap_or_default(), b' ');
+            pairs.push((next()?, next()?));
+        }
+        Ok(Self(pairs))
+    }
+
+    fn get(&self, name: &str) -> Option<&[u8]> {
+        let pair = self.0.iter().find(|(key, _)| *key == name.as_bytes());
+        pair.map(|(_, value)| &value[..])
+    }
+
+    fn bytes(&self, name: &str) -> Bytes {
+        Bytes::copy_from_slice(self.get(name).unwrap_or_default())
+    }
+
+    fn number(&self, name: &str, code: Code) -> Result<u64, Error> {
+        let text = str::from_utf8(self.get(name).unwrap_or(b"0")).ok();
+        let number = text
+            .filter(|text| !text.starts_with('+'))
+            .and_then(|text| text.parse().ok());
+        number.ok_or_else(|| code.because(format!("invalid value for \"{name}\"")))
+    }
+
+    fn optional_flag(&self, name: &str) -> Result<Option<bool>, Error> {
+        match self.get(name) {
+            None => Ok(None),
+            Some(b"1" | b"t" | b"T" | b"true" | b"True" | b"TRUE") => Ok(Some(true)),
+            Some(b"0" | b"f" | b"F" | b"false" | b"False" | b"FALSE") => Ok(Some(false)),
+            Some(_) => Err(Code::InvalidField.because(format!("invalid value for {name}"))),
+        }
+    }
+
+    /// etcd quotes the names of these flags in errors, but not those of the optional ones.
+    fn flag(&self, name: &str) -> Result<bool, Error> {
+        let invalid = |_| Code::InvalidField.because(format!("invalid value for \"{name}\""));
+        Ok(self.optional_flag(name).map_err(invalid)? == Some(true))
+    }
+}
+
+/// The content type without its parameters.
+pub(crate) fn media_type(request: &HttpRequest) -> &str {
+    let content_type = request.header("content-type").unwrap_or("");
+    content_type.split(';').next().unwrap_or("").trim()
+}
+
+/// Decodes `%XX`, and replaces `+` with `plus`.
+pub(crate) fn unescape(mut text: &[u8], plus: u8) -> Result<Decoded<'_>, Error> {
+    if !text.contains(&b'%') && !text.contains(&b'+') {
+        return Ok(text.into());
+    }
+    let mut decoded = Vec::with_capacity(text.len());
+    while let Some((&byte, rest)) = text.split_first() {
+        if byte != b'%' {
+            decoded.push(if byte == b'+' { plus } else { byte });
+            text = rest;
+            continue;
+        }
+        let digit = |at: usize| char::from(*rest.get(at)?).to_digit(16);
+        let Some((high, low)) = digit(0).zip(digit(1)) else {
+            let escape = String::from_utf8_lossy(&text[..text.len().min(3)]);
+            return Err(Code::InvalidForm.because(format!("invalid URL escape {escape:?}")));
+        };
+        decoded.push((high * 16 + low) as u8);
+        text = &rest[2..];
+    }
+    Ok(decoded.into())
+}
+
+/// Encodes a path for a URL.
+pub(crate) fn escape_path(path: &[u8]) -> String {
+    let escape = |byte: &u8| match byte.is_ascii_alphanumeric() || b"/-_.~$&+,:;=@".contains(byte) {
+        true => char::from(*byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    path.iter().map(escape).collect()
+}

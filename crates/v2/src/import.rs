@@ -1,0 +1,96 @@
+//! Moves the data that came from etcd 3.4 or 3.5 into the reserved keys.
+//!
+//! Any member may do so, also several at once or again after a crash. They all write the same sealed store, and every
+//! transaction has a condition that makes it harmless when it comes late.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use kvorum_member::apply::{ReadView, RequestError};
+use kvorum_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use kvorum_proto::etcdserverpb::{Compare, TxnRequest};
+use kvorum_runtime::Member;
+use kvorum_v2_store::{KeyChange, LegacyStore, Tree as _, layout};
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use crate::txn;
+
+const CHUNK_BYTES: usize = 1 << 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long a follower leaves the import to the leader, and the pause after a failure.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Whether the cluster may have members with a v2 store of their own.
+pub(crate) fn has_old_members(view: &ReadView) -> bool {
+    view.cluster
+        .version
+        .is_some_and(|version| matches!((version.major, version.minor), (3, 4 | 5)))
+}
+
+/// Whether the reserved keys are not, or not yet, where the cluster keeps its v2 data.
+pub(crate) fn is_outstanding(view: &ReadView) -> bool {
+    has_old_members(view) || view.unimported_v2().is_some()
+}
+
+/// Waits until the old members are gone and their data is imported.
+pub(crate) async fn complete(member: &Member) {
+    let mut sealed_since = None;
+    while member.look(is_outstanding) {
+        if let Some(store) = member.look(|view| view.unimported_v2().cloned())
+            && let Some(id) = store.import_id()
+            && (member.is_leader()
+                || sealed_since.get_or_insert_with(Instant::now).elapsed() > RETRY_INTERVAL)
+        {
+            match import(member, &store, id).await {
+                Ok(()) => info!(index = store.pairs().index(), "imported v2 data"),
+                Err(error) => {
+                    warn!(%error, "cannot import v2 data; trying again");
+                    sleep(RETRY_INTERVAL).await;
+                }
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn import(member: &Member, store: &LegacyStore, id: Bytes) -> Result<(), RequestError> {
+    txn::commit(member, begin(id)).await?;
+    let (mut chunk, mut bytes) = (Vec::new(), 0);
+    for (key, value) in store.pairs() {
+        if bytes >= CHUNK_BYTES {
+            txn::commit(member, txn::if_last_write(0, std::mem::take(&mut chunk))).await?;
+            bytes = 0;
+        }
+        if *key != layout::INDEX {
+            bytes += key.len() + value.len();
+            chunk.push(KeyChange::Put(key.clone(), value.clone()));
+        }
+    }
+    let index = store.pairs().value(layout::INDEX);
+    chunk.extend(index.map(|index| KeyChange::Put(layout::INDEX.into(), index)));
+    txn::commit(member, txn::if_last_write(0, chunk))
+        .await
+        .map(drop)
+}
+
+/// Clears what an earlier export left behind, unless this import has begun already.
+fn begin(id: Bytes) -> TxnRequest {
+    let clear = [
+        KeyChange::Delete(layout::INDEX.into()),
+        KeyChange::DeletePrefix(layout::NODES.into()),
+        KeyChange::DeletePrefix(layout::EVENTS.into()),
+        KeyChange::Put(layout::IMPORT.into(), id.clone()),
+    ];
+    TxnRequest {
+        compare: vec![Compare {
+            key: layout::IMPORT.into(),
+            target: CompareTarget::Value.into(),
+            target_union: Some(TargetUnion::Value(id)),
+            ..Compare::default()
+        }],
+        success: Vec::new(),
+        failure: clear.map(txn::operation).into(),
+    }
+}

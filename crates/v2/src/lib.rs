@@ -1,0 +1,30 @@
+//! etcd's v2 HTTP API (`--enable-v2`), as a layer over v3 keys.
+//!
+//! ```text
+//! request ─► service ─► keys ─► writer ── transaction ──► member
+//!                        ├─ reads on a view ◄───────────────┤
+//!                        └─ watchers ◄── feed ◄── v3 watch ─┘
+//! ```
+//!
+//! [`kvorum_v2_store`] has the rules and the data layout; `docs/design/v2.md` has the reasons.
+
+mod auth;
+mod clock;
+mod compaction;
+mod counters;
+mod expiry;
+mod feed;
+mod form;
+mod import;
+mod json;
+mod keys;
+mod members;
+mod responses;
+mod service;
+mod state;
+mod stats;
+mod txn;
+mod watchers;
+mod writer;
+
+pub use service::V2Service;

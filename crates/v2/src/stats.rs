@@ -1,0 +1,113 @@
+//! `/v2/stats`.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use kvorum_config::Span;
+use kvorum_proto::ids::MemberId;
+use kvorum_runtime::Member;
+use kvorum_transport::{HttpRequest, answers};
+use kvorum_v2_store::{Action, format_time};
+use serde_json::{Map, Value, json};
+
+use crate::clock;
+use crate::responses::{Reply, allow, message, object};
+use crate::state::State;
+
+pub(crate) struct Stats {
+    name: String,
+    started: i64,
+    /// The leader, and when this member first saw it lead.
+    leader: Mutex<(MemberId, i64)>,
+}
+
+impl Stats {
+    pub(crate) fn new(name: String) -> Self {
+        let started = clock::now();
+        Self {
+            name,
+            started,
+            leader: Mutex::new((MemberId(0), started)),
+        }
+    }
+
+    pub(crate) fn observe_leader(&self, member: &Member) -> (MemberId, i64) {
+        let mut known = self.leader.lock().unwrap_or_else(PoisonError::into_inner);
+        if known.0 != member.leader() {
+            *known = (member.leader(), clock::now());
+        }
+        *known
+    }
+
+    pub(crate) fn answer(&self, state: &State, request: &HttpRequest, name: &str) -> Reply {
+        allow(request, "GET")?;
+        match name {
+            "self" => Ok(object(200, &self.own(&state.member))),
+            "store" => Ok(object(200, &store(state))),
+            "leader" if state.member.is_leader() => Ok(object(200, &leader(&state.member))),
+            "leader" => Err(message(403, "not current leader")),
+            _ => Err(answers::not_found()),
+        }
+    }
+
+    fn own(&self, member: &Member) -> Value {
+        let (leader, since) = self.observe_leader(member);
+        let uptime = Duration::from_nanos(u64::try_from(clock::now() - since).unwrap_or(0));
+        json!({
+            "name": self.name,
+            "id": member.identity().member.to_string(),
+            "state": if member.is_leader() { "StateLeader" } else { "StateFollower" },
+            "startTime": format_time(self.started),
+            "leaderInfo": {
+                "leader": leader.to_string(),
+                "uptime": Span::from(uptime).to_string(),
+                "startTime": format_time(since),
+            },
+            "recvAppendRequestCnt": member.metrics().appends_received.value(),
+            "sendAppendRequestCnt": member.metrics().appends_sent.value(),
+        })
+    }
+}
+
+fn leader(member: &Member) -> Value {
+    const MILLIS_PER_SECOND: f64 = 1000.0;
+    let mut followers = Map::new();
+    for (id, appends) in member.latency().append_totals() {
+        let id = id.to_string();
+        let failures = member.metrics().peer_sent_failures.with(&[&id]).value();
+        let follower = json!({
+            "latency": {
+                "current": appends.last * MILLIS_PER_SECOND,
+                "average": appends.mean().unwrap_or(0.0) * MILLIS_PER_SECOND,
+                "standardDeviation": appends.standard_deviation().unwrap_or(0.0) * MILLIS_PER_SECOND,
+                "minimum": appends.min * MILLIS_PER_SECOND,
+                "maximum": appends.max * MILLIS_PER_SECOND,
+            },
+            "counts": { "fail": failures, "success": appends.count },
+        });
+        followers.insert(id, follower);
+    }
+    json!({ "leader": member.identity().member.to_string(), "followers": followers })
+}
+
+fn store(state: &State) -> Value {
+    let metrics = state.member.metrics();
+    let (flat, recursive) = (state.counters.reads(false), state.counters.reads(true));
+    let mut stats = json!({
+        "getsSuccess": flat.successes() + recursive.successes(),
+        "getsFail": flat.failures() + recursive.failures(),
+        "expireCount": metrics.store_expires.value(),
+        "watchers": metrics.store_watchers.value() as u64,
+    });
+    for action in Action::ALL {
+        let name = match action {
+            Action::Expire => continue,
+            Action::Set => "sets",
+            _ => action.name(),
+        };
+        let writes = state.counters.writes(action);
+        stats[format!("{name}Success")] = writes.successes().into();
+        stats[format!("{name}Fail")] = writes.failures().into();
+    }
+    stats
+}

@@ -1,0 +1,62 @@
+//! v3 transactions on the reserved keys.
+
+use kvorum_member::apply::{RequestError, Response};
+use kvorum_member::auth::Principal;
+use kvorum_mvcc::View;
+use kvorum_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
+use kvorum_proto::etcdserverpb::request_op::Request;
+use kvorum_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+use kvorum_runtime::Member;
+use kvorum_v2_store::{KeyChange, layout};
+
+/// The revision of the latest v2 write; 0 if there was none.
+pub(crate) fn last_write(view: &View) -> i64 {
+    view.change(layout::INDEX)
+        .map_or(0, |change| change.mod_revision().main)
+}
+
+/// A transaction that makes `changes` if [`last_write`] is still `revision`.
+pub(crate) fn if_last_write(revision: i64, changes: Vec<KeyChange>) -> TxnRequest {
+    TxnRequest {
+        compare: vec![Compare {
+            key: layout::INDEX.into(),
+            target: CompareTarget::Mod.into(),
+            target_union: Some(TargetUnion::ModRevision(revision)),
+            ..Compare::default()
+        }],
+        success: changes.into_iter().map(operation).collect(),
+        failure: Vec::new(),
+    }
+}
+
+pub(crate) fn operation(change: KeyChange) -> RequestOp {
+    let request = match change {
+        KeyChange::Put(key, value) => Request::RequestPut(PutRequest {
+            key,
+            value,
+            ..PutRequest::default()
+        }),
+        KeyChange::Delete(key) => Request::RequestDeleteRange(DeleteRangeRequest {
+            key,
+            ..DeleteRangeRequest::default()
+        }),
+        KeyChange::DeletePrefix(key) => Request::RequestDeleteRange(DeleteRangeRequest {
+            range_end: layout::end_of(&key),
+            key,
+            prev_kv: false,
+        }),
+    };
+    RequestOp {
+        request: Some(request),
+    }
+}
+
+/// Proposes a transaction. The future yields whether its comparison held.
+pub(crate) fn commit(
+    member: &Member,
+    txn: TxnRequest,
+) -> impl Future<Output = Result<bool, RequestError>> + use<> {
+    let proposed = member.propose_as(Principal::SERVER, Payload::Txn(txn));
+    async move { Ok(matches!(proposed.await?, Response::Txn(txn) if txn.succeeded)) }
+}
