@@ -38,7 +38,7 @@ struct Peer {
     build: fn(&Path) -> Result<()>,
 }
 
-const PEERS: [Peer; 15] = [
+const PEERS: [Peer; 16] = [
     Peer {
         name: "etcd-3.7.1",
         sources: &["go/go.mod", "go/go.sum"],
@@ -83,6 +83,19 @@ const PEERS: [Peer; 15] = [
         name: "promtool",
         sources: &[],
         build: fetch_promtool,
+    },
+    Peer {
+        name: "client-python-v2",
+        sources: &[],
+        build: |folder| {
+            let packages = [
+                "python3-etcd",
+                "python3-urllib3",
+                "python3-six",
+                "python3-dnspython",
+            ];
+            debian_packages(folder, &packages).map(drop)
+        },
     },
     Peer {
         name: "client-go",

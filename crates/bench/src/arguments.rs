@@ -256,6 +256,7 @@ impl LoadArguments {
             rate: self.rate,
             slice_seconds: self.slice_seconds,
             is_json: false,
+            is_v2: false,
         })
     }
 

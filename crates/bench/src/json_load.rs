@@ -1,4 +1,4 @@
-//! Load on the JSON gateway: HTTP/1.1 keep-alive connections, each with one request in flight.
+//! Load on the JSON gateway or the v2 API: HTTP/1.1 keep-alive connections, each with one request in flight.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
@@ -26,16 +26,9 @@ pub(crate) fn open(
     let poller = Poller::new()?;
     let mut connections = Vec::new();
     for place in 0..connection_count {
-        let socket = TcpStream::connect(target.of(place)?.address)?;
-        socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(READ_TIMEOUT))?;
-        poller.add(&socket, place)?;
-        let reader = BufReader::with_capacity(READ_BUFFER_BYTES, socket);
-        connections.push(Connection {
-            reader,
-            line: String::new(),
-            sent: Instant::now(),
-        });
+        let connection = Connection::open(target, place)?;
+        poller.add(connection.reader.get_ref(), place)?;
+        connections.push(connection);
     }
     Ok(move |window: Window, progress: &AtomicU64| {
         let (mut tally, mut dice) = (Tally::default(), Dice::new(1));
@@ -59,6 +52,26 @@ pub(crate) fn open(
         }
         Ok(tally)
     })
+}
+
+/// Creates the nodes of the v2 workloads, unless an earlier turn did.
+pub(crate) fn fill_v2(keys: KeySpace, target: &Target) -> Result<()> {
+    const CONNECTIONS: usize = 128;
+    let connections = (0..CONNECTIONS).map(|place| Connection::open(target, place));
+    let mut connections = connections.collect::<Result<Vec<_>>>()?;
+    let mut body = String::new();
+    for requests in JsonWorkload::v2_put(keys).requests.chunks(CONNECTIONS) {
+        for (connection, request) in connections.iter_mut().zip(requests) {
+            connection.send(request)?;
+        }
+        for connection in &mut connections[..requests.len()] {
+            connection.receive(&mut body)?;
+        }
+        if body.contains("prevNode") {
+            break;
+        }
+    }
+    Ok(())
 }
 
 /// Requests that are encoded before the run, and what their responses must contain.
@@ -85,6 +98,31 @@ impl JsonWorkload {
         let [key, end] = [keys.key(0), keys::range_end()].map(|key| BASE64_STANDARD.encode(key));
         let body = json!({ "key": key, "range_end": end });
         Self::new("range", std::iter::once(body), keys.count as usize, keys)
+    }
+
+    /// Overwrites existing nodes, so each response has a previous node.
+    pub(crate) fn v2_put(keys: KeySpace) -> Self {
+        let body = format!("value={}", "v".repeat(keys.value_bytes));
+        let requests = (0..keys.count).map(|number| {
+            format!(
+                "PUT /v2/keys/bench/{number} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\
+                 Content-Type: application/x-www-form-urlencoded\r\n\r\n{body}",
+                body.len()
+            )
+        });
+        Self {
+            requests: requests.collect(),
+            pairs: 1,
+            pair_bytes_min: keys.value_bytes,
+        }
+    }
+
+    pub(crate) fn v2_list(keys: KeySpace) -> Self {
+        Self {
+            requests: vec!["GET /v2/keys/bench HTTP/1.1\r\nHost: localhost\r\n\r\n".to_owned()],
+            pairs: keys.count as usize,
+            pair_bytes_min: keys.value_bytes,
+        }
     }
 
     fn new(
@@ -132,6 +170,17 @@ struct Connection {
 }
 
 impl Connection {
+    fn open(target: &Target, place: usize) -> Result<Self> {
+        let socket = TcpStream::connect(target.of(place)?.address)?;
+        socket.set_nodelay(true)?;
+        socket.set_read_timeout(Some(READ_TIMEOUT))?;
+        Ok(Self {
+            reader: BufReader::with_capacity(READ_BUFFER_BYTES, socket),
+            line: String::new(),
+            sent: Instant::now(),
+        })
+    }
+
     fn send(&mut self, request: &str) -> Result<()> {
         self.sent = Instant::now();
         Ok(self.reader.get_mut().write_all(request.as_bytes())?)
@@ -141,7 +190,7 @@ impl Connection {
     fn receive(&mut self, body: &mut String) -> Result<()> {
         let status = self.read_line()?;
         ensure!(
-            status == "HTTP/1.1 200 OK",
+            matches!(status, "HTTP/1.1 200 OK" | "HTTP/1.1 201 Created"),
             "the server answered {status:?}"
         );
         let mut length = None;

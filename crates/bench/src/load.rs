@@ -90,6 +90,9 @@ pub(crate) struct Load {
     /// Use the JSON gateway instead of gRPC.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_json: bool,
+    /// With `is_json`: use the v2 API instead of the gateway.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_v2: bool,
 }
 
 /// A thread's part: runs when it is given the window.
@@ -119,6 +122,7 @@ impl Load {
             rate: None,
             slice_seconds: None,
             is_json: false,
+            is_v2: false,
         }
     }
 
@@ -165,6 +169,8 @@ impl Load {
         }
         if self.is_json {
             let workload = match self.kind {
+                Kind::Put if self.is_v2 => JsonWorkload::v2_put(self.keys),
+                Kind::List if self.is_v2 => JsonWorkload::v2_list(self.keys),
                 Kind::Put => JsonWorkload::put(self.keys),
                 Kind::Range => JsonWorkload::range(self.keys),
                 Kind::List => JsonWorkload::list(self.keys),

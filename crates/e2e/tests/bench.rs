@@ -295,6 +295,15 @@ fn json_gateway() {
 }
 
 #[test]
+fn v2_api() {
+    play(
+        Subject::Kvorum,
+        Some(Subject::Official3423),
+        "v2-put,v2-list",
+    );
+}
+
+#[test]
 fn three_members() {
     let scenarios = "cluster-put,leader-kill,leader-term,member-join,member-join-gb";
     play(Subject::Kvorum, Some(Subject::Official351), scenarios);

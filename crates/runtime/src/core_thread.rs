@@ -278,6 +278,9 @@ impl CoreThread {
                 if self.published.is_leader() {
                     self.published.latency().received(&message, Instant::now());
                 }
+                if message.r#type() == kvorum_proto::raftpb::MessageType::MsgApp {
+                    self.published.metrics().appends_received.increment();
+                }
                 self.core.input(core::Input::Message(message));
                 drop(room);
             }

@@ -66,7 +66,7 @@ impl TakeSnapshot for Receiver {
         correct_members(&mut state, &message);
         if let Some(snapshot) = &message.snapshot {
             official::receive_v2_data(&mut state, snapshot, self.member.settings().serves_v2)
-                .map_err(|error| NotTaken::Refused(error.to_string()))?;
+                .map_err(|error| SnapshotRejection::Refused(error.to_string()))?;
         }
         self.install(state, message)
     }

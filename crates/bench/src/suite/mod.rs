@@ -12,6 +12,7 @@ pub(crate) mod lease;
 mod lone;
 mod matrix;
 mod store;
+mod v2;
 
 use std::time::Duration;
 
@@ -38,6 +39,8 @@ pub(crate) enum Suite {
     Matrix,
     /// One member: puts, ranges and lists through the JSON gateway
     Gateway,
+    /// One member: writes and listings of the v2 API; compare with etcd 3.4
+    V2,
 }
 
 /// How much work scenarios are.
@@ -261,6 +264,7 @@ pub(crate) fn groups(suite: Suite, size: Size) -> Vec<Group> {
         Suite::Store => store::groups(size),
         Suite::Cluster => cluster::groups(size),
         Suite::Matrix => matrix::groups(size),
+        Suite::V2 => v2::groups(size),
         Suite::Gateway => gateway::groups(size),
     }
 }

@@ -171,8 +171,12 @@ fn take_over(
         path = %member.join("snap").join("db").display(),
         "found the backend of an official etcd server"
     );
-    let v2 = if config.enable_v2 { official::V2Data::Keep } else { official::V2Data::Refuse };
-match official::take_over(&vfs(config), member, recovered, local, v2)? {
+    let v2 = if config.enable_v2 {
+        official::V2Data::Keep
+    } else {
+        official::V2Data::Refuse
+    };
+    match official::take_over(&vfs(config), member, recovered, local, v2)? {
         Taking::Over(taken) => {
             info!(
                 database = %taken.database.display(),

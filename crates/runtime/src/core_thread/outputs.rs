@@ -215,6 +215,9 @@ impl CoreThread {
     /// Hands a message to its peer. Consensus hears once per turn that a peer loses messages.
     fn send(&mut self, message: Box<raftpb::Message>, now: Instant) {
         let to = MemberId(message.to());
+        if message.r#type() == raftpb::MessageType::MsgApp {
+            self.published.metrics().appends_sent.increment();
+        }
         if message.r#type() == raftpb::MessageType::MsgHeartbeat {
             self.note_heartbeat(to);
         }

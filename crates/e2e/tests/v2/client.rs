@@ -1,0 +1,142 @@
+//! A blocking client. A request is a line of method, path and optional body.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpStream;
+use std::process::Command;
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use kvorum_e2e::peers::{Subject, etcdctl};
+use kvorum_e2e::process::run;
+use kvorum_e2e::server::Server;
+use serde_json::Value;
+
+/// Only a hung process takes this long.
+pub(crate) const LIMIT: Duration = Duration::from_secs(300);
+
+pub(crate) fn start(subject: Subject) -> Option<(Server, Client)> {
+    let server = Server::start(subject, &["--enable-v2", "--bcrypt-cost=4"])?;
+    // etcd spends an index on the cluster version.
+    assert!(subject == Subject::Kvorum || server.logs("enabled capabilities", LIMIT));
+    let client = Client::new(server.port());
+    Some((server, client))
+}
+
+pub(crate) fn ours() -> (Server, Client) {
+    start(Subject::Kvorum).expect("our server")
+}
+
+/// Runs a v3 command that must succeed.
+pub(crate) fn v3(server: &Server, line: &str) {
+    let mut command = Command::new(etcdctl());
+    command.env_clear().args([
+        "--dial-timeout=60s",
+        "--command-timeout=60s",
+        "--endpoints",
+        &server.endpoint(),
+    ]);
+    let outcome = run(command.args(line.split(' ')), "", LIMIT);
+    assert_eq!(outcome.code, Some(0), "{outcome:?}");
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Client {
+    port: u16,
+    login: Option<&'static str>,
+}
+
+impl Client {
+    pub(crate) fn new(port: u16) -> Self {
+        Self { port, login: None }
+    }
+
+    pub(crate) fn login(self, login: &'static str) -> Self {
+        Self {
+            login: Some(login),
+            ..self
+        }
+    }
+
+    /// Returns once the headers have arrived. Uses HTTP/1.0, so the body is not chunked.
+    pub(crate) fn send(self, request: &str) -> Response {
+        let mut words = request.splitn(3, ' ');
+        let [method, path, body] = [(); 3].map(|()| words.next().unwrap_or(""));
+        let kind = if body.starts_with('{') {
+            "json"
+        } else {
+            "x-www-form-urlencoded"
+        };
+        let mut head = format!("{method} {path} HTTP/1.0\r\nContent-Type: application/{kind}\r\n");
+        if let Some(login) = self.login {
+            head += &format!("Authorization: Basic {}\r\n", BASE64_STANDARD.encode(login));
+        }
+        let mut socket = TcpStream::connect(("127.0.0.1", self.port)).expect("a connection");
+        socket.set_read_timeout(Some(LIMIT)).expect("a timeout");
+        let text = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
+        socket
+            .write_all(text.as_bytes())
+            .expect("an open connection");
+        let mut response = Response {
+            status: 0,
+            headers: BTreeMap::new(),
+            reader: BufReader::new(socket),
+        };
+        response.status = response.line()[9..12].parse().expect("a status");
+        while let Some((name, value)) = response.line().split_once(": ") {
+            response
+                .headers
+                .insert(name.to_lowercase(), value.to_owned());
+        }
+        response
+    }
+
+    #[track_caller]
+    pub(crate) fn expect(self, status: u16, request: &str) -> Value {
+        let mut response = self.send(request);
+        let body = response.line();
+        assert_eq!(response.status, status, "{request:.200}: {body}");
+        serde_json::from_str(&body).unwrap_or_default()
+    }
+
+    /// Returns the status, the index and the exact body, without the digits of times.
+    pub(crate) fn transcript(self, request: &str) -> String {
+        let mut response = self.send(request);
+        let body = response.line();
+        let fields = body.split(',').map(|field| match field.split_once(':') {
+            Some((name @ ("\"ttl\"" | "\"expiration\""), _)) => name,
+            _ => field,
+        });
+        let body = fields.collect::<Vec<_>>().join(",");
+        format!(
+            "{} {:?} {body}",
+            response.status,
+            response.headers.get("x-etcd-index")
+        )
+    }
+}
+
+pub(crate) struct Response {
+    pub(crate) status: u16,
+    pub(crate) headers: BTreeMap<String, String>,
+    reader: BufReader<TcpStream>,
+}
+
+impl Response {
+    /// Empty at the end.
+    pub(crate) fn line(&mut self) -> String {
+        let mut line = String::new();
+        self.reader.read_line(&mut line).expect("a line");
+        line.trim_end().to_owned()
+    }
+
+    pub(crate) fn json(&mut self) -> Value {
+        serde_json::from_str(&self.line()).expect("JSON")
+    }
+
+    /// The action and key of the next event.
+    pub(crate) fn event(&mut self) -> String {
+        let event = self.json();
+        format!("{} {}", event["action"], event["node"]["key"]).replace('"', "")
+    }
+}

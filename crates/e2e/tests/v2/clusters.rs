@@ -1,0 +1,228 @@
+//! Several members.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use kvorum_e2e::cluster::Cluster;
+use kvorum_e2e::dice::Dice;
+use kvorum_e2e::peers::Subject::{Kvorum, Official371, Official3423};
+use kvorum_e2e::server::free_port;
+use serde_json::Value;
+
+use crate::client::{Client, LIMIT, ours};
+
+struct Call {
+    method: &'static str,
+    key: &'static str,
+    condition: &'static str,
+    value: &'static str,
+    status: u16,
+    index: u64,
+    response: Value,
+}
+
+/// `newest` is the highest index that any client has seen.
+fn random_call(client: Client, dice: &mut Dice, newest: &AtomicU64) -> Option<Call> {
+    let (method, condition) = dice.pick(&[
+        ("PUT", ""),
+        ("PUT", "prevExist=false"),
+        ("PUT", "prevValue=1"),
+        ("DELETE", ""),
+        ("DELETE", "prevValue=1"),
+        ("GET", "quorum=true"),
+    ]);
+    let (key, value) = (dice.pick(&["/a", "/b"]), dice.pick(&["1", "2"]));
+    let before = newest.load(Ordering::SeqCst);
+    let mut response = client.send(&format!("{method} /v2/keys{key}?{condition}&value={value}"));
+    let (status, index) = (
+        response.status,
+        response.headers["x-etcd-index"].parse().expect("an index"),
+    );
+    // An election leaves the outcome open.
+    (status != 500).then(|| {
+        let call = Call {
+            method,
+            key,
+            condition,
+            value,
+            status,
+            index,
+            response: response.json(),
+        };
+        assert!(call.index_read() >= before, "a call saw a stale state");
+        newest.fetch_max(index, Ordering::SeqCst);
+        call
+    })
+}
+
+impl Call {
+    fn has_written(&self) -> bool {
+        self.method != "GET" && self.status < 300
+    }
+
+    fn index_read(&self) -> u64 {
+        self.index - u64::from(self.has_written())
+    }
+
+    /// Checks the call against a model of the rules, given the node that it must have seen.
+    fn check(&self, node: &Value) {
+        let expected = match (self.method, self.condition) {
+            ("PUT", "" | "prevExist=false") if node.is_null() => 201,
+            _ if node.is_null() => 404,
+            (_, "prevExist=false") => 412,
+            (_, "prevValue=1") if node["value"] != "1" => 412,
+            _ => 200,
+        };
+        assert_eq!(self.status, expected, "{} on {node}", self.response);
+        if expected == 200 {
+            assert_eq!(
+                self.response[if self.has_written() {
+                    "prevNode"
+                } else {
+                    "node"
+                }],
+                *node
+            );
+        }
+        if self.method == "PUT" && self.has_written() {
+            assert_eq!(self.response["node"]["value"], self.value);
+        }
+    }
+}
+
+#[test]
+fn concurrent_v2_writes_on_two_members_are_linearizable() {
+    let Some(mut cluster) = Cluster::prepare(&[Kvorum, Kvorum, Official371], &[]) else {
+        return;
+    };
+    let clients = [0, 1].map(|place| {
+        cluster.add_flags(place, &["--enable-v2"]);
+        Client::new(cluster.client_port(place))
+    });
+    cluster.launch_all();
+    cluster.have_lead(0);
+    let mut watches =
+        clients.map(|client| client.send("GET /v2/keys?wait=true&recursive=true&stream=true"));
+    let newest = &AtomicU64::new(0);
+    let calls: Vec<Call> = std::thread::scope(|scope| {
+        let threads = [0, 1, 2, 3].map(|seed| {
+            let (client, mut dice) = (clients[seed % 2], Dice::new(seed as u64));
+            scope.spawn(move || {
+                (0..150)
+                    .filter_map(|_| random_call(client, &mut dice, newest))
+                    .collect::<Vec<_>>()
+            })
+        });
+        threads
+            .into_iter()
+            .flat_map(|thread| thread.join().unwrap())
+            .collect()
+    });
+    assert!(
+        calls.len() > 500,
+        "only {} calls were answered",
+        calls.len()
+    );
+    let mut nodes = BTreeMap::<String, Value>::new();
+    for index in 3..newest.load(Ordering::SeqCst) {
+        let event = watches[0].json();
+        assert_eq!(event, watches[1].json());
+        assert_eq!(event["node"]["modifiedIndex"], index + 1);
+        let calls = calls.iter().filter(|call| call.index_read() == index);
+        assert!(calls.clone().filter(|call| call.has_written()).count() <= 1);
+        for call in calls {
+            call.check(nodes.get(call.key).unwrap_or(&Value::Null));
+            assert!(!call.has_written() || call.response == event);
+        }
+        let node = &event["node"];
+        nodes.insert(
+            node["key"].as_str().unwrap().to_owned(),
+            if node["value"].is_null() {
+                Value::Null
+            } else {
+                node.clone()
+            },
+        );
+    }
+
+    let follower = cluster.id(1);
+    cluster.wait("the follower's latency", || {
+        cluster.have_lead(0);
+        let stats = clients[0].send("GET /v2/stats/leader").json();
+        stats["followers"][&follower]["latency"]["average"]
+            .as_f64()
+            .filter(|millis| *millis > 0.0)
+    });
+    assert!(
+        clients[1].expect(200, "GET /v2/stats/self")["recvAppendRequestCnt"].as_u64() > Some(0)
+    );
+
+    // An official leader expires nothing.
+    cluster.have_lead(2);
+    cluster.wait("a write", || {
+        (clients[0].send("PUT /v2/keys/t ttl=0").status < 300).then_some(())
+    });
+    while watches[1].event() != "expire /t" {}
+    cluster.same_hash();
+}
+
+#[test]
+fn three_members_find_each_other_through_a_v2_service() {
+    let (service, registry) = ours();
+    let Some(mut cluster) =
+        Cluster::prepare(&[Kvorum, Kvorum, Official3423, Kvorum], &["--enable-v2"])
+    else {
+        return;
+    };
+    let url = format!("{}/v2/keys/_etcd/registry/token", service.endpoint());
+    for place in 0..4 {
+        cluster.replace_flags(place, &["--discovery", &url]);
+    }
+    // The service accepts absolute URLs, so it can play the proxy in front of a closed port.
+    let closed = format!(
+        "http://127.0.0.1:{}/v2/keys/_etcd/registry/token",
+        free_port()
+    );
+    cluster.replace_flags(
+        3,
+        &[
+            "--discovery",
+            &closed,
+            "--discovery-proxy",
+            &service.endpoint(),
+        ],
+    );
+    cluster.launch(3);
+    assert!(cluster.logs(3, "discovery: size key not found", LIMIT));
+    cluster.kill(3);
+    registry.expect(
+        201,
+        "PUT /v2/keys/_etcd/registry/token/_config/size value=3",
+    );
+    // Only the registration of the old release is needed: it must compute the same id as its successor.
+    cluster.launch(2);
+    registry
+        .send("GET /v2/keys/_etcd/registry/token?wait=true&recursive=true&waitIndex=5")
+        .event();
+    cluster.kill(2);
+    cluster.wipe(2);
+    cluster.replace_binary(2, Kvorum).unwrap();
+    (0..3).for_each(|place| cluster.launch(place));
+    (0..3).for_each(|place| cluster.wait_ready(place));
+    let id = cluster.id(2);
+    registry.expect(200, &format!("GET /v2/keys/_etcd/registry/token/{id}"));
+    cluster.launch(3);
+    assert!(cluster.logs(3, "discovery: cluster is full", LIMIT));
+
+    let client = Client::new(cluster.client_port(0));
+    assert_eq!(
+        client.expect(200, "GET /v2/members")["members"]
+            .as_array()
+            .unwrap()
+            .len(),
+        3
+    );
+    cluster.wait("the removal", || {
+        (client.send(&format!("DELETE /v2/members/{id}")).status == 410).then_some(())
+    });
+}

@@ -1,0 +1,64 @@
+//! The same requests, sent to etcd 3.4.23 and to our server.
+
+use kvorum_e2e::dice::Dice;
+use kvorum_e2e::peers::Subject;
+
+use crate::client::{Client, ours, start};
+
+pub(crate) fn compare(
+    ours: Client,
+    official: Client,
+    requests: impl IntoIterator<Item: AsRef<str>>,
+) {
+    let differences = requests.into_iter().filter_map(|request| {
+        let request = request.as_ref();
+        let (found, expected) = (ours.transcript(request), official.transcript(request));
+        (found != expected).then(|| format!("{request}\n  ours {found}\n  etcd {expected}"))
+    });
+    let differences: Vec<_> = differences.take(8).collect();
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
+}
+
+pub(crate) fn random_request(dice: &mut Dice) -> String {
+    let method = dice.pick(&["PUT", "PUT", "PUT", "POST", "DELETE", "DELETE", "GET"]);
+    let depth = dice.pick(&[0, 1, 1, 1, 2, 2, 2, 3]);
+    let path: String = (0..depth)
+        .map(|_| dice.pick(&["/a", "/a-b", "/_h"]))
+        .collect();
+    let options = "value=1 value=2 dir=true recursive=true recursive=1 prevExist=true prevExist=false \
+                   prevValue=1 prevIndex=9 ttl=9000 refresh=true&ttl=8000 noValueOnSuccess=true quorum=true";
+    let options: Vec<_> = options.split(' ').filter(|_| dice.once_in(6)).collect();
+    format!("{method} /v2/keys{path}?sorted=true&{}", options.join("&"))
+}
+
+#[test]
+fn scripted_v2_requests_get_the_answers_of_etcd() {
+    let Some((_official, official)) = start(Subject::Official3423) else {
+        return;
+    };
+    let (_server, client) = ours();
+    compare(client, official, include_str!("keys.txt").lines());
+}
+
+#[test]
+fn random_v2_requests_get_the_answers_of_etcd() {
+    let Some((_official, official)) = start(Subject::Official3423) else {
+        return;
+    };
+    let (mut server, client) = ours();
+    let mut dice = Dice::new(1);
+    compare(
+        client,
+        official,
+        (0..2000).map(|_| random_request(&mut dice)),
+    );
+    // Overflows the history.
+    compare(client, official, vec!["PUT /v2/keys/n"; 1000]);
+    server.restart();
+    let index: u64 = client.send("GET /v2/keys/n").headers["x-etcd-index"]
+        .parse()
+        .unwrap();
+    let watches =
+        [1000, 999, 0].map(|age| format!("GET /v2/keys/n?wait=true&waitIndex={}", index - age));
+    compare(client, official, watches);
+}

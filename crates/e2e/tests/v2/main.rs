@@ -1,0 +1,9 @@
+//! The v2 API: compared with etcd 3.4.23, and used by its clients.
+
+mod access;
+mod client;
+mod clusters;
+mod comparison;
+mod migration;
+mod programs;
+mod uses;
