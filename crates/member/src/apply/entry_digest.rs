@@ -22,6 +22,7 @@ pub(super) enum Subject {
     Lease(LeaseId),
     Alarm(MemberId, i32),
     Member(MemberId),
+    Auth,
 }
 
 impl Subject {
@@ -31,6 +32,19 @@ impl Subject {
             Some(Payload::LeaseGrant(grant)) => Self::Lease(LeaseId(grant.id)),
             Some(Payload::LeaseRevoke(revoke)) => Self::Lease(LeaseId(revoke.id)),
             Some(Payload::Alarm(alarm)) => Self::Alarm(MemberId(alarm.member_id), alarm.alarm),
+            Some(
+                Payload::AuthEnable(_)
+                | Payload::AuthDisable(_)
+                | Payload::AuthUserAdd(_)
+                | Payload::AuthUserDelete(_)
+                | Payload::AuthUserChangePassword(_)
+                | Payload::AuthUserGrantRole(_)
+                | Payload::AuthUserRevokeRole(_)
+                | Payload::AuthRoleAdd(_)
+                | Payload::AuthRoleDelete(_)
+                | Payload::AuthRoleGrantPermission(_)
+                | Payload::AuthRoleRevokePermission(_),
+            ) => Self::Auth,
             _ => Self::KeysOnly,
         }
     }
@@ -79,6 +93,10 @@ impl State {
             Subject::Lease(id) => 1 + u64::from(self.grants.lease(id).is_some()),
             Subject::Alarm(member, kind) => {
                 1 + u64::from(self.cluster().alarms.contains(member, kind))
+            }
+            Subject::Auth => {
+                let status = self.cluster().auth.status();
+                status.revision << 1 | u64::from(status.enabled)
             }
             Subject::Member(id) => {
                 let member = self.cluster().roster.member(id);

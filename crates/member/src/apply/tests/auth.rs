@@ -7,6 +7,7 @@ use kvorum_proto::etcdserverpb::{
 
 use super::*;
 use crate::auth::{Principal, TokenChange, password};
+use crate::divergence::EntrySpan;
 
 fn add_user(name: &str, plaintext: &str) -> Payload {
     Payload::AuthUserAdd(AuthUserAddRequest {
@@ -121,4 +122,17 @@ fn login_without_a_secret_issues_no_token() {
         }));
         assert_eq!(world.news().len(), tokens);
     }
+}
+
+#[test]
+fn entry_digest_shows_a_change_to_users_that_only_one_member_made() {
+    let [made, refused] = ["bob", "ann"].map(|existing| {
+        let mut world = World::new();
+        world.done(add_user(existing, ""));
+        world.request(add_user("ann", ""));
+        let last = EntrySpan::single(world.apply.applied());
+        world.apply.trail().digest(last).unwrap().sums
+    });
+    assert_eq!(made.log, refused.log);
+    assert_ne!(made.state, refused.state);
 }
