@@ -9,8 +9,6 @@
 //! - [`Class::Works`]: it does what it does in etcd.
 //! - [`Class::NoEffect`]: it is accepted and changes nothing; when it is set off its default, a
 //!   line at start says why.
-//! - [`Class::Refused`]: it asks for something that is not there yet; set off its default, the
-//!   member does not start.
 //!
 //! Source: v3.7.1 `server/embed/config.go` (`NewConfig`, `AddFlags`), `server/etcdmain/config.go`.
 
@@ -29,8 +27,6 @@ pub enum Class {
     Works,
     /// It is accepted and changes nothing, for this reason.
     NoEffect(&'static str),
-    /// It may only have its default, for this reason.
-    Refused(&'static str),
 }
 
 /// One flag.

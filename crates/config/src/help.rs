@@ -53,9 +53,6 @@ pub fn text() -> String {
                 flags::Class::NoEffect(reason) => {
                     out.push_str(&format!("    Without effect: {reason}.\n"));
                 }
-                flags::Class::Refused(reason) => {
-                    out.push_str(&format!("    Not to be changed: {reason}.\n"));
-                }
             }
         }
     }

@@ -12,7 +12,6 @@
 //! [`parse`] reads no clock and writes nothing: what it has to say is in its result, as lines for
 //! the log. Invariants of a [`Config`] that it returns:
 //!
-//! - every flag of the class "refused" has its default;
 //! - the data directory has a name; the advertised client URLs are not empty while there are
 //!   client listeners;
 //! - heartbeat and election time-out are not zero and in etcd's proportion.

@@ -14,7 +14,6 @@ use std::time::Duration;
 use kvorum_member::auto_compaction::Retention;
 
 use super::duration::Span;
-use super::flags::{self, Class};
 use super::gates::Gate;
 use super::settings::{Config, Tls};
 use super::suites::cipher_suites;
@@ -67,7 +66,6 @@ pub(super) fn check(config: &Config, lines: &mut Vec<Line>) -> Result<(), Invali
     check_tls_versions(config)?;
     check_listeners(config)?;
     auto_compaction_retention(config)?;
-    check_supported(config)?;
     warn_of_sizes(config, lines);
     Ok(())
 }
@@ -447,23 +445,6 @@ pub fn auto_compaction_retention(config: &Config) -> Result<Option<Retention>, I
         }
         time => Some(Retention::Time(time)),
     })
-}
-
-/// Refuses what is off its default and not there yet.
-fn check_supported(config: &Config) -> Result<(), Invalid> {
-    let mut config = config.clone();
-    let mut defaults = Config::defaults();
-    for flag in flags::all() {
-        if let Class::Refused(reason) = flag.class
-            && !flag.kind.is_same(&mut config, &mut defaults)
-        {
-            return invalid(format!(
-                "--{} is not supported by this release: {reason}",
-                flag.name
-            ));
-        }
-    }
-    Ok(())
 }
 
 fn warn_of_sizes(config: &Config, lines: &mut Vec<Line>) {
