@@ -22,11 +22,12 @@ pub(super) enum Subject {
     Lease(LeaseId),
     Alarm(MemberId, i32),
     Member(MemberId),
-    Auth,
+    /// Users and roles, with the auth revision before the entry.
+    Auth(u64),
 }
 
 impl Subject {
-    pub(super) fn of(request: Option<&Payload>) -> Self {
+    pub(super) fn of(request: Option<&Payload>, before: &State) -> Self {
         match request {
             Some(Payload::Compaction(_)) => Self::Compaction,
             Some(Payload::LeaseGrant(grant)) => Self::Lease(LeaseId(grant.id)),
@@ -44,7 +45,7 @@ impl Subject {
                 | Payload::AuthRoleDelete(_)
                 | Payload::AuthRoleGrantPermission(_)
                 | Payload::AuthRoleRevokePermission(_),
-            ) => Self::Auth,
+            ) => Self::Auth(before.cluster().auth.status().revision),
             _ => Self::KeysOnly,
         }
     }
@@ -94,9 +95,10 @@ impl State {
             Subject::Alarm(member, kind) => {
                 1 + u64::from(self.cluster().alarms.contains(member, kind))
             }
-            Subject::Auth => {
+            // Only the step counts: databases of official members may arrive with different auth revisions.
+            Subject::Auth(before) => {
                 let status = self.cluster().auth.status();
-                status.revision << 1 | u64::from(status.enabled)
+                (status.revision - before) << 1 | u64::from(status.enabled)
             }
             Subject::Member(id) => {
                 let member = self.cluster().roster.member(id);

@@ -308,7 +308,7 @@ impl Apply {
             Ok(EntryType::EntryNormal) if data.is_empty() || is_v2_write => (RequestId(0), None),
             Ok(EntryType::EntryNormal) => {
                 let request = decode(data, &mut self.spare_txn)?;
-                subject = Subject::of(request.payload.as_ref());
+                subject = Subject::of(request.payload.as_ref(), &self.state);
                 let in_header = || request.header.as_ref().map_or(0, |header| header.id);
                 let id = RequestId(if request.id == 0 {
                     in_header()
