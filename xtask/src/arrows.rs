@@ -124,6 +124,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
         &[
             "kvorum-dashboard",
             "kvorum-v2",
+            "kvorum-cli",
+            "kvorum-proxy",
             "kvorum-auth",
             "kvorum-proto",
             "kvorum-mvcc",
@@ -149,6 +151,16 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     ("kvorum-client", &["kvorum-proto"]),
     ("kvorum-cli", &[]),
+    (
+        "kvorum-proxy",
+        &[
+            "kvorum-cli",
+            "kvorum-client",
+            "kvorum-metrics",
+            "kvorum-proto",
+            "kvorum-transport",
+        ],
+    ),
     (
         "kvorum-etcdctl",
         &["kvorum-cli", "kvorum-client", "kvorum-proto"],

@@ -102,7 +102,7 @@ impl<Q, A> Method<Q, A> {
 /// client is left in between.
 #[derive(Clone)]
 pub struct Client {
-    pool: Arc<Pool>,
+    pub(crate) pool: Arc<Pool>,
     identity: Arc<Identity>,
     timeout: Option<Duration>,
     require_leader: bool,

@@ -320,7 +320,16 @@ impl Call {
 
     /// Sends one message; after the last one the stream takes no more.
     fn send_frame(&mut self, message: &impl Message, last: bool) -> Result<(), Failure> {
-        let length = message.encoded_len();
+        self.send_encoded(&message.encode_to_vec(), last)
+    }
+
+    /// Tells the server that no more requests follow. A failure shows in the answer.
+    pub(crate) fn finish(&mut self) {
+        let _ = self.send.send_data(Bytes::new(), true);
+    }
+
+    pub(crate) fn send_encoded(&mut self, message: &[u8], last: bool) -> Result<(), Failure> {
+        let length = message.len();
         let limit = self.connection.limits.request_bytes_max;
         if length > limit {
             let text = format!("trying to send message larger than max ({length} vs. {limit})");
@@ -332,7 +341,7 @@ impl Call {
         let mut frame = BytesMut::with_capacity(FRAME_HEAD_BYTES + length);
         frame.put_u8(0);
         frame.put_u32(length as u32);
-        frame.extend_from_slice(&message.encode_to_vec());
+        frame.extend_from_slice(message);
         let sent = self.send.send_data(frame.freeze(), last);
         sent.map_err(|error| self.connection.broken(&error))
     }
@@ -340,15 +349,14 @@ impl Call {
     /// The next response; none at a good end. Nothing is lost when the future is dropped: what
     /// has arrived stays in the call.
     pub(crate) async fn receive<A: Message + Default>(&mut self) -> Result<Option<A>, Failure> {
+        let decoded = self.receive_encoded().await?.map(A::decode).transpose();
+        decoded.map_err(|error| Failure::Answered(Status::new(Code::INTERNAL, error.to_string())))
+    }
+
+    pub(crate) async fn receive_encoded(&mut self) -> Result<Option<Bytes>, Failure> {
         loop {
             if let Some(message) = self.take_message()? {
-                return match A::decode(message) {
-                    Ok(message) => Ok(Some(message)),
-                    Err(error) => {
-                        let status = Status::new(Code::INTERNAL, error.to_string());
-                        Err(Failure::Answered(status))
-                    }
-                };
+                return Ok(Some(message));
             }
             match &mut self.answer {
                 Answer::Over(None) => return Ok(None),

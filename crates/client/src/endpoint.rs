@@ -45,6 +45,14 @@ pub(crate) enum Address {
 }
 
 impl Endpoint {
+    /// Returns host and port, or `None` for a unix socket.
+    pub fn host_and_port(&self) -> Option<(&str, u16)> {
+        match &self.address {
+            Address::Tcp(host, port) => Some((host, *port)),
+            Address::Unix(_) => None,
+        }
+    }
+
     pub(crate) fn address(&self) -> &Address {
         &self.address
     }

@@ -44,6 +44,7 @@ mod operate;
 mod page;
 mod pool;
 mod recipes;
+mod relay;
 mod snapshot;
 mod tls;
 pub mod trust;
@@ -65,6 +66,7 @@ pub use mirror::Mirror;
 pub use namespace::{Namespace, NamespaceWatcher};
 pub use page::fetch_page;
 pub use recipes::{Election, Mutex, Observer, Session};
+pub use relay::RelayedCall;
 pub use snapshot::Snapshot;
 pub use tls::{Tls, TlsOptions};
 pub use txn::{

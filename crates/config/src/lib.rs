@@ -62,9 +62,6 @@ pub use validate::{Invalid, auto_compaction_retention};
 
 use kvorum_logging::Line;
 
-/// Subcommands of etcd that run another program than the server.
-const SUBCOMMANDS: [&str; 2] = ["gateway", "grpc-proxy"];
-
 /// A configuration that can be used, with what the log should show about it.
 #[derive(Debug)]
 pub struct Parsed {
@@ -97,14 +94,6 @@ fn parse_on(
     host: Option<IpAddr>,
 ) -> Result<Parsed, Exit> {
     check_architecture(variables)?;
-    if let Some(command) = SUBCOMMANDS
-        .into_iter()
-        .find(|command| arguments.first().is_some_and(|word| word == command))
-    {
-        return Err(Exit::fail(format!(
-            "etcd {command} is not supported by this release: only the server is there yet\n"
-        )));
-    }
     let mut config = Config::defaults();
     let set = read_arguments(arguments, &mut config)?;
     if config.config_file.is_empty()

@@ -267,18 +267,6 @@ fn help_and_version_end_with_success() {
 }
 
 #[test]
-fn subcommands_of_other_programs_are_refused() {
-    for command in ["gateway", "grpc-proxy"] {
-        let exit = parse(&[command, "start"], &[]).expect_err("a subcommand");
-        assert_eq!(exit.status, STATUS_FAILED);
-        assert!(
-            exit.stderr
-                .contains(&format!("etcd {command} is not supported"))
-        );
-    }
-}
-
-#[test]
 fn variables_stand_in_for_flags() {
     let variables = [
         ("ETCD_NAME", "a"),

@@ -3,6 +3,7 @@
 mod downgrade;
 mod limits;
 mod ports;
+mod proxies;
 mod run;
 mod security;
 mod service;

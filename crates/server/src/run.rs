@@ -25,6 +25,9 @@ pub fn run(
     if let Some(exit) = downgrade::convert_if_asked(&arguments) {
         return exit;
     }
+    if let Some(code) = crate::proxies::run(&arguments) {
+        return code;
+    }
     let variables: Vec<(OsString, OsString)> = variables.collect();
     let parsed = match config::parse(&arguments, &variables) {
         Ok(parsed) => parsed,

@@ -120,8 +120,8 @@ impl Rpc {
 
 macro_rules! methods {
     ($($service:literal { $($method:literal $kind:ident $rpc:expr;)* })*) => {
-        /// Every method, in the order of [`RPCS`].
-        pub(super) const METHODS: &[Method] = &[$($(
+        /// Every method, in the order of `RPCS`.
+        pub const METHODS: &[Method] = &[$($(
             Method { path: concat!("/", $service, "/", $method), kind: MethodKind::$kind },
         )*)*];
         /// What the method at the same place of [`METHODS`] asks for.

@@ -32,7 +32,8 @@ use kvorum_transport::{
     Body, Call, Code, Credit, Metadata, Method, ReplySink, RequestStream, Service, Status,
     StreamSink, Turn,
 };
-use methods::{Callers, METHODS, RPCS, Rpc};
+pub use methods::METHODS;
+use methods::{Callers, RPCS, Rpc};
 
 /// Limits of the services, from the flags.
 #[derive(Clone, Debug)]

@@ -1,0 +1,80 @@
+//! Answers to serializable ranges. A hit needs a member to confirm the caller's permission and the revision.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use kvorum_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use kvorum_transport::Status;
+use tokio::sync::Mutex;
+
+use crate::upstream::{Caller, Cluster, decode};
+
+pub(crate) const RANGE: &str = "/etcdserverpb.KV/Range";
+const CACHE_ENTRIES_MAX: usize = 2048;
+const CACHE_BYTES_MAX: usize = 64 << 20;
+
+#[derive(Default)]
+pub(crate) struct Cache(Mutex<Entries>);
+
+/// Responses by encoded request, all of one revision.
+#[derive(Default)]
+struct Entries {
+    revision: i64,
+    bytes: usize,
+    responses: HashMap<Vec<u8>, Bytes>,
+}
+
+impl Cache {
+    pub(crate) async fn range(
+        &self,
+        cluster: &Cluster,
+        caller: &Caller,
+        request: Bytes,
+    ) -> Result<Bytes, Status> {
+        let range: RangeRequest = decode(request.clone())?;
+        if !range.serializable || range.revision > 0 {
+            return cluster.unary(caller, RANGE, &request).await;
+        }
+        let (revision, cached) = {
+            let entries = self.0.lock().await;
+            (
+                entries.revision,
+                entries.responses.get(&request[..]).cloned(),
+            )
+        };
+        if let Some(response) = cached
+            && cluster.check_read(caller, range).await?.revision == revision
+        {
+            cluster.metrics.proxy_cache_hits.add(1.0);
+            return Ok(response);
+        }
+        cluster.metrics.proxy_cache_misses.add(1.0);
+        let response = cluster.unary(caller, RANGE, &request).await?;
+        let revision = decode::<RangeResponse>(response.clone())?
+            .header
+            .unwrap_or_default()
+            .revision;
+        let mut entries = self.0.lock().await;
+        if entries.revision != revision {
+            *entries = Entries {
+                revision,
+                ..Entries::default()
+            };
+        }
+        let bytes = entries.bytes + request.len() + response.len();
+        if bytes <= CACHE_BYTES_MAX
+            && entries.responses.len() < CACHE_ENTRIES_MAX
+            && entries
+                .responses
+                .insert(request.to_vec(), response.clone())
+                .is_none()
+        {
+            entries.bytes = bytes;
+        }
+        cluster
+            .metrics
+            .proxy_cache_keys
+            .set(entries.responses.len() as f64);
+        Ok(response)
+    }
+}

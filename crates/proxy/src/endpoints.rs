@@ -1,0 +1,37 @@
+//! Reads `--endpoints` and refuses those that lead back to the proxy.
+
+use std::net::{SocketAddr, UdpSocket};
+
+use anyhow::{Result, ensure};
+use kvorum_cli::Line;
+use kvorum_client::Endpoint;
+use tokio::net::lookup_host;
+
+pub(crate) async fn read(line: &Line, own: SocketAddr) -> Result<Vec<Endpoint>> {
+    let mut endpoints = Vec::new();
+    let given = line.list("endpoints").join(",");
+    for text in kvorum_proto::list::items(&given) {
+        let endpoint: Endpoint = text.parse()?;
+        if let Some(target) = endpoint.host_and_port()
+            && let Ok(mut addresses) = lookup_host(target).await
+        {
+            ensure!(
+                !addresses.any(|address| leads_to(address, own)),
+                "endpoint {text} is the proxy's own listen address"
+            );
+        }
+        endpoints.push(endpoint);
+    }
+    ensure!(!endpoints.is_empty(), "no endpoints given");
+    Ok(endpoints)
+}
+
+/// Whether a connection to `target` would reach the listener at `own`.
+pub(crate) fn leads_to(target: SocketAddr, own: SocketAddr) -> bool {
+    let ip = target.ip().to_canonical();
+    // Only this machine's addresses can be bound.
+    target.port() == own.port()
+        && (ip == own.ip().to_canonical()
+            || ip.is_unspecified()
+            || own.ip().is_unspecified() && UdpSocket::bind((ip, 0)).is_ok())
+}

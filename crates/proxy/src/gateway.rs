@@ -1,0 +1,110 @@
+//! The TCP gateway: forwards each connection to the next endpoint that accepts it.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+use kvorum_cli::Line;
+use tokio::net::{TcpListener, TcpStream, lookup_host};
+use tokio::sync::Mutex;
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+
+use crate::endpoints;
+
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Keeps a lack of file descriptors from turning into a busy loop.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+struct Target {
+    host: String,
+    port: u16,
+    failed_at: Mutex<Option<Instant>>,
+}
+
+struct Gateway {
+    own: SocketAddr,
+    targets: Vec<Target>,
+    retry_delay: Duration,
+}
+
+/// Starts forwarding in the background.
+///
+/// # Errors
+/// The listen address or an endpoint cannot be used.
+pub async fn start(line: &Line) -> Result<()> {
+    let mut address = line.text("listen-addr");
+    if address.starts_with(':') {
+        address.insert_str(0, "0.0.0.0");
+    }
+    let listener = TcpListener::bind(&address)
+        .await
+        .with_context(|| format!("listen on {address}"))?;
+    let own = listener.local_addr()?;
+    let mut targets = Vec::new();
+    for endpoint in endpoints::read(line, own).await? {
+        let (host, port) = endpoint
+            .host_and_port()
+            .context("the gateway needs TCP endpoints")?;
+        targets.push(Target {
+            host: host.to_owned(),
+            port,
+            failed_at: Mutex::default(),
+        });
+    }
+    let gateway = Arc::new(Gateway {
+        own,
+        targets,
+        retry_delay: line.duration("retry-delay"),
+    });
+    tokio::spawn(async move {
+        for first in (0..gateway.targets.len()).cycle() {
+            match listener.accept().await {
+                Ok((client, _)) => drop(tokio::spawn(Arc::clone(&gateway).forward(client, first))),
+                Err(error) => {
+                    warn!(%error, "failed to accept a connection");
+                    sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    });
+    info!(address, "ready to proxy client requests");
+    Ok(())
+}
+
+impl Gateway {
+    async fn forward(self: Arc<Self>, mut client: TcpStream, first: usize) {
+        let mut order = Vec::new();
+        for target in self.targets[first..].iter().chain(&self.targets[..first]) {
+            let failed_at = *target.failed_at.lock().await;
+            order.push((
+                failed_at.is_some_and(|at| at.elapsed() < self.retry_delay),
+                target,
+            ));
+        }
+        order.sort_by_key(|(failed_recently, _)| *failed_recently);
+        for (_, target) in order {
+            let dialed = self.dial(target).await;
+            *target.failed_at.lock().await = dialed.is_err().then(Instant::now);
+            match dialed {
+                Ok(mut member) => {
+                    // Both sides learn of a failure when their connection closes.
+                    let _ = client.set_nodelay(true).and(member.set_nodelay(true));
+                    let _ = tokio::io::copy_bidirectional(&mut client, &mut member).await;
+                    return;
+                }
+                Err(error) => warn!(target.host, target.port, %error, "deactivated endpoint"),
+            }
+        }
+    }
+
+    async fn dial(&self, target: &Target) -> Result<TcpStream> {
+        // The name may point at the gateway by now.
+        let found = lookup_host((target.host.as_str(), target.port)).await?;
+        let others: Vec<_> = found
+            .filter(|it| !endpoints::leads_to(*it, self.own))
+            .collect();
+        Ok(timeout(DIAL_TIMEOUT, TcpStream::connect(&others[..])).await??)
+    }
+}

@@ -1,0 +1,103 @@
+//! Calls to the cluster in the name of a client.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue};
+use kvorum_client::{Client, Config, RelayedCall};
+use kvorum_metrics::Metrics;
+use kvorum_proto::etcdserverpb::{
+    RangeRequest, RequestOp, ResponseHeader, TxnRequest, TxnResponse, request_op,
+};
+use kvorum_transport::{Code, Metadata, Status};
+use prost::Message;
+
+const FORWARDED: [&str; 3] = ["token", "authorization", "hasleader"];
+
+/// A client's values of [`FORWARDED`].
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Caller([Option<HeaderValue>; 3]);
+
+impl Caller {
+    pub(crate) fn of(metadata: &Metadata) -> Self {
+        Self(FORWARDED.map(|name| HeaderValue::from_bytes(metadata.bytes(name)?).ok()))
+    }
+
+    pub(crate) async fn open(
+        &self,
+        client: &Client,
+        path: &'static str,
+    ) -> Result<RelayedCall, Status> {
+        let mut headers = HeaderMap::new();
+        for (name, value) in FORWARDED.into_iter().zip(&self.0) {
+            if let Some(value) = value {
+                headers.insert(name, value.clone());
+            }
+        }
+        client.relay(path, &headers).await.map_err(status)
+    }
+}
+
+pub(crate) struct Cluster {
+    pub(crate) client: Client,
+    pub(crate) config: Config,
+    pub(crate) metrics: Arc<Metrics>,
+}
+
+impl Cluster {
+    /// For streams that wait for their reader, which would stall the other calls of a shared connection.
+    pub(crate) fn private_client(&self) -> Client {
+        Client::new(&self.config).expect("the shared client has the same configuration")
+    }
+
+    pub(crate) async fn unary(
+        &self,
+        caller: &Caller,
+        path: &'static str,
+        request: &[u8],
+    ) -> Result<Bytes, Status> {
+        let mut call = caller.open(&self.client, path).await?;
+        call.send(request, true).map_err(status)?;
+        let response = next(&mut call).await?;
+        call.receive().await.map_err(status)?;
+        Ok(response)
+    }
+
+    /// Asks whether the caller may read a range, and for the current revision. Members check both branches of a
+    /// transaction, so a range in the branch that never runs is checked without being read.
+    pub(crate) async fn check_read(
+        &self,
+        caller: &Caller,
+        range: RangeRequest,
+    ) -> Result<ResponseHeader, Status> {
+        let request = Some(request_op::Request::RequestRange(range));
+        let txn = TxnRequest {
+            failure: vec![RequestOp { request }],
+            ..Default::default()
+        };
+        let response = self
+            .unary(caller, "/etcdserverpb.KV/Txn", &txn.encode_to_vec())
+            .await?;
+        Ok(decode::<TxnResponse>(response)?.header.unwrap_or_default())
+    }
+}
+
+pub(crate) async fn next(call: &mut RelayedCall) -> Result<Bytes, Status> {
+    call.receive()
+        .await
+        .map_err(status)?
+        .ok_or(Status::new(Code::Unavailable, "the member ended the call"))
+}
+
+pub(crate) fn status(status: kvorum_client::Status) -> Status {
+    Status::new(
+        *Code::ALL
+            .get(status.code.0 as usize)
+            .unwrap_or(&Code::Unknown),
+        status.message,
+    )
+}
+
+pub(crate) fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
+    M::decode(message).map_err(|error| Status::new(Code::Internal, error.to_string()))
+}
