@@ -163,7 +163,12 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     (
         "kvorum-etcdctl",
-        &["kvorum-cli", "kvorum-client", "kvorum-proto"],
+        &[
+            "kvorum-cli",
+            "kvorum-client",
+            "kvorum-proto",
+            "kvorum-transport",
+        ],
     ),
     (
         "kvorum-etcdutl",

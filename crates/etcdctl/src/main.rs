@@ -17,6 +17,7 @@ mod output;
 mod password;
 mod run;
 mod settings;
+mod v2;
 
 use std::process::ExitCode;
 
@@ -37,6 +38,9 @@ fn start(arguments: &[Vec<u8>]) -> Result<(), Failure> {
     if let Some(candidates) = completion::answer(&commands::TOOL, arguments) {
         print_text(&candidates);
         return Ok(());
+    }
+    if v2::is_selected(arguments) {
+        return v2::run(arguments);
     }
     let found = line::find(&commands::TOOL, arguments)?;
     let line = found.parse()?;

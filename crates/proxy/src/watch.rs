@@ -95,7 +95,7 @@ impl Session {
                     tasks.spawn(Arc::clone(&self).deliver(request, header, source, control));
                 }
                 Some(RequestUnion::CancelRequest(request)) => {
-                    drop(watchers.remove(&request.watch_id))
+                    drop(watchers.remove(&request.watch_id));
                 }
                 Some(RequestUnion::ProgressRequest(_)) => {
                     for watcher in watchers.values() {
