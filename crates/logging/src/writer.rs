@@ -38,13 +38,13 @@ pub fn dropped_lines() -> u64 {
 /// Writes to one output. Clones share the queue.
 #[derive(Clone, Debug)]
 pub(super) struct Writer {
-    shared: Arc<Shared>,
+    shared: Arc<WriterState>,
     /// Without a thread, lines are written by whoever logs.
     has_thread: bool,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct WriterState {
     queue: Mutex<Queue>,
     /// Signaled when the thread waits and a line was queued.
     arrived: Condvar,
@@ -100,7 +100,7 @@ impl Gap {
 impl Writer {
     /// Starts the thread that writes to `output`.
     pub(super) fn start(output: Output) -> Self {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(WriterState {
             queue: Mutex::new(Queue {
                 entries: VecDeque::new(),
                 bytes: 0,
@@ -192,7 +192,7 @@ impl Queue {
     }
 }
 
-impl Shared {
+impl WriterState {
     fn lock(&self) -> MutexGuard<'_, Queue> {
         // Nothing that can panic runs under this lock.
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)

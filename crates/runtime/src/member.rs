@@ -49,9 +49,9 @@ pub struct MemberSettings {
 ///
 /// It reads the [`PublishedState`] and sends requests to the state machines.
 #[derive(Clone)]
-pub struct Member(Arc<Shared>);
+pub struct Member(Arc<MemberState>);
 
-struct Shared {
+struct MemberState {
     published: Arc<PublishedState>,
     queue: Arc<CommandQueue>,
     door: Arc<Door>,
@@ -82,7 +82,7 @@ impl Member {
         request_ids: RequestIds,
         settings: MemberSettings,
     ) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(MemberState {
             published,
             queue,
             door,

@@ -58,7 +58,7 @@ pub enum Target {
 
 // The large variant is the ordinary one: boxing it would cost an allocation per event.
 #[allow(clippy::large_enum_variant)]
-enum Command {
+enum WatchCommand {
     Open {
         stream: StreamId,
         target: Target,
@@ -78,7 +78,7 @@ enum Command {
         credit: Option<Credit>,
     },
     Permissions(Arc<AuthStore>),
-    Room {
+    CapacityFreed {
         stream: StreamId,
     },
     Close {
@@ -90,7 +90,7 @@ enum Command {
 /// The door to the watchers; clones are the same door.
 #[derive(Clone)]
 pub struct WatchHandle {
-    commands: Sender<Command>,
+    commands: Sender<WatchCommand>,
     next_stream: Arc<AtomicU64>,
     /// Streams open; while there is none the hub is not told of events.
     streams: Arc<AtomicUsize>,
@@ -110,7 +110,7 @@ impl WatchHandle {
     ) -> StreamId {
         self.streams.fetch_add(1, Ordering::SeqCst);
         let stream = StreamId(self.next_stream.fetch_add(1, Ordering::Relaxed));
-        self.send(Command::Open {
+        self.send(WatchCommand::Open {
             stream,
             target,
             requires_leader,
@@ -130,7 +130,7 @@ impl WatchHandle {
 
     /// Gives the hub an input; `credit` is held while the stream is full.
     pub fn input(&self, input: Input, credit: Option<Credit>) {
-        self.send(Command::Hub { input, credit });
+        self.send(WatchCommand::Hub { input, credit });
     }
 
     /// Creates a watcher that starts after `view`, and keeps it for as long as `user` may read its keys.
@@ -142,7 +142,7 @@ impl WatchHandle {
         user: Result<CallUser, RequestError>,
         credit: Option<Credit>,
     ) {
-        self.send(Command::Create {
+        self.send(WatchCommand::Create {
             stream,
             request,
             view,
@@ -153,26 +153,26 @@ impl WatchHandle {
 
     /// Cancels the watchers that these users and roles no longer allow.
     pub(super) fn permissions_changed(&self, store: Arc<AuthStore>) {
-        self.send(Command::Permissions(store));
+        self.send(WatchCommand::Permissions(store));
     }
 
     /// The stream's queue has room again.
     pub fn room(&self, stream: StreamId) {
-        self.send(Command::Room { stream });
+        self.send(WatchCommand::CapacityFreed { stream });
     }
 
     /// The stream is over; to be said once for each stream opened.
     pub fn close(&self, stream: StreamId) {
         self.streams.fetch_sub(1, Ordering::SeqCst);
-        self.send(Command::Close { stream });
+        self.send(WatchCommand::Close { stream });
     }
 
     /// Ends the thread.
     pub(super) fn stop(&self) {
-        self.send(Command::Stop);
+        self.send(WatchCommand::Stop);
     }
 
-    fn send(&self, command: Command) {
+    fn send(&self, command: WatchCommand) {
         // A thread that is gone has taken the process with it or is on the way out.
         let _ = self.commands.send(command);
     }
@@ -180,7 +180,7 @@ impl WatchHandle {
 
 /// A thread that is not started yet: its door exists before the hub's first view does.
 pub(super) struct Pending {
-    commands: Receiver<Command>,
+    commands: Receiver<WatchCommand>,
 }
 
 /// The door and what is needed to start the thread behind it.
@@ -249,7 +249,7 @@ struct Watchers {
 }
 
 impl Watchers {
-    fn run(&mut self, commands: &Receiver<Command>) {
+    fn run(&mut self, commands: &Receiver<WatchCommand>) {
         loop {
             let sleep = match self.hub.next_deadline() {
                 _ if self.hub.has_work() => Duration::ZERO,
@@ -288,10 +288,10 @@ impl Watchers {
     }
 
     /// Takes one command; false ends the thread.
-    fn take(&mut self, command: Command) -> bool {
+    fn take(&mut self, command: WatchCommand) -> bool {
         let now = self.clock.now();
         match command {
-            Command::Open {
+            WatchCommand::Open {
                 stream,
                 target,
                 requires_leader,
@@ -321,8 +321,8 @@ impl Watchers {
                     },
                 );
             }
-            Command::Hub { input, credit } => self.step_hub(now, input, credit),
-            Command::Create {
+            WatchCommand::Hub { input, credit } => self.step_hub(now, input, credit),
+            WatchCommand::Create {
                 stream,
                 request,
                 view,
@@ -341,13 +341,13 @@ impl Watchers {
                     credit,
                 );
             }
-            Command::Permissions(store) => self.recheck_watchers(store),
-            Command::Room { stream } => self.room(stream),
-            Command::Close { stream } => {
+            WatchCommand::Permissions(store) => self.recheck_watchers(store),
+            WatchCommand::CapacityFreed { stream } => self.room(stream),
+            WatchCommand::Close { stream } => {
                 self.streams.remove(&stream);
                 self.hub.step(now, Input::StreamClosed { stream });
             }
-            Command::Stop => return false,
+            WatchCommand::Stop => return false,
         }
         true
     }

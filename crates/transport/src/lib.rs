@@ -89,7 +89,7 @@ pub use server::Server;
 pub use service::{Call, RequestStream, Service};
 pub use status::Status;
 pub use stream::{
-    Credit, Room, STREAM_QUEUED_BYTES_MAX, STREAM_QUEUED_MESSAGES_MAX, STREAM_REQUESTS_MAX,
+    Capacity, Credit, STREAM_QUEUED_BYTES_MAX, STREAM_QUEUED_MESSAGES_MAX, STREAM_REQUESTS_MAX,
     StreamOutput, StreamSink,
 };
 pub use tls::{

@@ -28,14 +28,14 @@ pub const STREAM_REQUESTS_MAX: usize = 128;
 
 /// What a stream still takes. No room at all is both numbers 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Room {
+pub struct Capacity {
     /// Bytes of encoded messages; one message may overshoot it.
     pub bytes: usize,
     /// Number of messages.
     pub messages: usize,
 }
 
-impl Room {
+impl Capacity {
     /// Whether nothing should be sent now.
     #[must_use]
     pub fn is_empty(self) -> bool {
@@ -50,11 +50,11 @@ pub(super) struct StreamState {
     deadline: Option<Instant>,
     closed: AtomicBool,
     requests: AtomicUsize,
-    outbox: Mutex<Outbox>,
+    outbox: Mutex<ReplyQueue>,
 }
 
 #[derive(Default)]
-struct Outbox {
+struct ReplyQueue {
     messages: VecDeque<Body>,
     bytes: usize,
     finished: Option<Result<(), Status>>,
@@ -64,14 +64,14 @@ struct Outbox {
     starved: bool,
 }
 
-impl Outbox {
-    fn room(&self) -> Room {
-        let room = Room {
+impl ReplyQueue {
+    fn room(&self) -> Capacity {
+        let room = Capacity {
             bytes: STREAM_QUEUED_BYTES_MAX.saturating_sub(self.bytes),
             messages: STREAM_QUEUED_MESSAGES_MAX.saturating_sub(self.messages.len()),
         };
         if room.is_empty() {
-            return Room {
+            return Capacity {
                 bytes: 0,
                 messages: 0,
             };
@@ -103,7 +103,7 @@ impl StreamState {
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Outbox> {
+    fn lock(&self) -> MutexGuard<'_, ReplyQueue> {
         // Nothing that can panic runs under this lock.
         self.outbox.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -114,7 +114,7 @@ impl StreamState {
         });
     }
 
-    fn change(&self, change: impl FnOnce(&mut Outbox)) {
+    fn change(&self, change: impl FnOnce(&mut ReplyQueue)) {
         let mut outbox = self.lock();
         if outbox.finished.is_some() || self.closed.load(Ordering::Relaxed) {
             return;
@@ -259,7 +259,7 @@ impl StreamSink {
     /// How much the stream still takes. After an answer without room, or a reply that used it up, the service's
     /// [`RequestStream::room`](super::RequestStream::room) is called once half of the queue is free.
     #[must_use]
-    pub fn room(&self) -> Room {
+    pub fn room(&self) -> Capacity {
         let mut outbox = self.inner.state.lock();
         let room = outbox.room();
         outbox.starved |= room.is_empty();
@@ -270,7 +270,7 @@ impl StreamSink {
     /// [`RequestStream::room`](super::RequestStream::room) is called once half of it is free: for a service that goes
     /// on at half and not at the first free place.
     #[must_use]
-    pub fn room_until_half_free(&self) -> Room {
+    pub fn room_until_half_free(&self) -> Capacity {
         let mut outbox = self.inner.state.lock();
         let is_half_free = outbox.bytes <= STREAM_QUEUED_BYTES_MAX / 2
             && outbox.messages.len() <= STREAM_QUEUED_MESSAGES_MAX / 2;

@@ -136,10 +136,10 @@ pub(super) fn leases(api: &Arc<Api>, call: Call, message: Bytes, reply: ReplySin
 
 /// Requests of one keep-alive stream. They are asked as they come and answered in that order.
 pub(super) struct KeepAliveStream {
-    shared: Arc<Shared>,
+    shared: Arc<Renewer>,
 }
 
-struct Shared {
+struct Renewer {
     api: Arc<Api>,
     call: Call,
     replies: StreamSink,
@@ -200,7 +200,7 @@ impl KeepAliveStream {
     pub(super) fn new(api: &Arc<Api>, call: Call, replies: StreamSink) -> Self {
         let state = Mutex::default();
         Self {
-            shared: Arc::new(Shared {
+            shared: Arc::new(Renewer {
                 api: Arc::clone(api),
                 call,
                 replies,
@@ -210,7 +210,7 @@ impl KeepAliveStream {
     }
 }
 
-impl Shared {
+impl Renewer {
     fn lock(&self) -> MutexGuard<'_, State> {
         // Nothing that can panic runs under this lock.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
@@ -313,7 +313,7 @@ impl Shared {
     }
 }
 
-impl LeaseStream for Shared {
+impl LeaseStream for Renewer {
     fn answer(self: Arc<Self>, number: u64, answer: LeaseAnswer) {
         let mut state = self.lock();
         state.keep(number, answer);

@@ -27,7 +27,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tracing::{info, warn};
 
 use super::{Api, decode, status};
-use kvorum_runtime::{Courtesy, lower_priority};
+use kvorum_runtime::{YieldToWrites, lower_priority};
 use kvorum_transport::completion;
 use kvorum_transport::{Body, Code, Credit, RequestStream, Status, StreamSink, Turn};
 
@@ -116,7 +116,7 @@ impl RequestStream for SnapshotStream {
             },
             stall_max: STALL_MAX,
             end: Instant::now() + TRANSFER_MAX,
-            courtesy: Courtesy::new(&self.api.metrics),
+            throttle: YieldToWrites::new(&self.api.metrics),
         };
         let api = Arc::clone(&self.api);
         let started = std::thread::Builder::new()
@@ -225,7 +225,7 @@ fn send(backend: &Backend, reader: &mut Reader<impl FnMut(Duration)>) -> Result<
                     .send(message(remaining_bytes, &version, blob));
             }
         });
-        let is_writing = reader.courtesy.rest();
+        let is_writing = reader.throttle.rest();
         chunk_bytes = if is_writing {
             CHUNK_BYTES
         } else {
@@ -358,7 +358,7 @@ fn measure(backend: &Backend, reader: &mut Reader<impl FnMut(Duration)>) -> Resu
         if reader.replies.is_closed() {
             return Err(Halt::Gone);
         }
-        reader.courtesy.rest();
+        reader.throttle.rest();
     }
     Ok(sizing.finish()?)
 }
@@ -371,7 +371,7 @@ struct Reader<W> {
     stall_max: Duration,
     end: Instant,
     /// Those who write go first.
-    courtesy: Courtesy,
+    throttle: YieldToWrites,
 }
 
 impl<W: FnMut(Duration)> Reader<W> {
@@ -425,7 +425,7 @@ mod tests {
             wait,
             stall_max,
             end: Instant::now() + TRANSFER_MAX,
-            courtesy: Courtesy::new(&Arc::new(Metrics::new(false))),
+            throttle: YieldToWrites::new(&Arc::new(Metrics::new(false))),
         }
     }
 

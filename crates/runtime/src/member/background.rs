@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use kvorum_member::apply::{RequestError, Response};
+use kvorum_member::auth::Principal;
 use kvorum_member::core::Core;
 use kvorum_mvcc::{HashKv, View};
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
@@ -40,9 +41,7 @@ impl Member {
         &self,
         payload: Payload,
     ) -> Result<Response, RequestError> {
-        let (sender, receiver) = oneshot::channel();
-        self.propose_inside(payload, move |outcome| _ = sender.send(outcome));
-        receiver.await.unwrap_or(Err(RequestError::Stopped))
+        self.propose_as(Principal::ANONYMOUS, payload).await
     }
 
     /// Sleeps for one `interval` after another until this member leads. Returns false if it stops instead.

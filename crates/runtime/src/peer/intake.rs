@@ -15,9 +15,9 @@ use tokio::time::timeout;
 const GIVING_WAY: Duration = Duration::from_secs(5);
 
 /// The one place for a snapshot on its way in.
-pub(super) struct Intake(Arc<Shared>);
+pub(super) struct Intake(Arc<IntakeState>);
 
-struct Shared {
+struct IntakeState {
     /// One permit, given back when the machines are done with what was received.
     place: Arc<Semaphore>,
     /// The transfer that still gives way to others.
@@ -31,12 +31,12 @@ struct Transfer {
 
 /// The right to receive a snapshot.
 pub(super) struct Claim {
-    shared: Arc<Shared>,
+    shared: Arc<IntakeState>,
     replaced: Arc<Notify>,
     place: OwnedSemaphorePermit,
 }
 
-impl Shared {
+impl IntakeState {
     fn transfer(&self) -> MutexGuard<'_, Option<Transfer>> {
         // Nothing that can panic runs under this lock.
         self.transfer.lock().unwrap_or_else(PoisonError::into_inner)
@@ -45,7 +45,7 @@ impl Shared {
 
 impl Intake {
     pub(super) fn new() -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(IntakeState {
             place: Arc::new(Semaphore::new(1)),
             transfer: Mutex::new(None),
         }))

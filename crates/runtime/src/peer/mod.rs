@@ -98,9 +98,9 @@ impl Local {
 
 /// The links to all peers; clones are the same links.
 #[derive(Clone)]
-pub(crate) struct Links(Arc<Shared>);
+pub(crate) struct Links(Arc<LinksState>);
 
-struct Shared {
+struct LinksState {
     local: Arc<Local>,
     links: RwLock<BTreeMap<MemberId, Arc<Link>>>,
     /// Who is known from the members asked at a join, before the log tells.
@@ -111,7 +111,7 @@ struct Shared {
 impl Links {
     /// Nobody yet but those who were `introduced`.
     pub(crate) fn start(local: Local, introduced: BTreeMap<MemberId, Vec<String>>) -> Self {
-        let links = Self(Arc::new(Shared {
+        let links = Self(Arc::new(LinksState {
             local: Arc::new(local),
             links: RwLock::default(),
             introduced,

@@ -10,7 +10,7 @@ use super::echo::{FLOOD_MESSAGE_BYTES, HERE_BYTES};
 use super::encoder::frame;
 use crate::connection::UNSENT_BYTES_MAX;
 use crate::frames::{DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE, SETTINGS};
-use crate::{Body, Room, STREAM_QUEUED_BYTES_MAX, STREAM_QUEUED_MESSAGES_MAX};
+use crate::{Body, Capacity, STREAM_QUEUED_BYTES_MAX, STREAM_QUEUED_MESSAGES_MAX};
 use crate::{STREAM_REQUESTS_MAX, StreamSink};
 
 /// What HTTP/2 itself may hold for a stream: the client's window, and what waits to be written.
@@ -165,18 +165,18 @@ fn failed_streams_return_their_bytes_to_the_connection_window() {
 
 #[test]
 fn room_counts_down_and_is_none_when_either_limit_is_reached() {
-    let full = Room {
+    let full = Capacity {
         bytes: 0,
         messages: 0,
     };
     let (sink, output) = StreamSink::detached();
-    let all = Room {
+    let all = Capacity {
         bytes: STREAM_QUEUED_BYTES_MAX,
         messages: STREAM_QUEUED_MESSAGES_MAX,
     };
     assert_eq!(sink.room(), all);
     sink.send(Body::from_encoded(Bytes::from_static(b"12345")));
-    let less = Room {
+    let less = Capacity {
         bytes: all.bytes - 10,
         messages: all.messages - 1,
     };

@@ -15,7 +15,7 @@ const REST: u32 = 4;
 const WRITING: Duration = Duration::from_millis(20);
 
 /// What long work asks between its pieces.
-pub struct Courtesy {
+pub struct YieldToWrites {
     metrics: Arc<Metrics>,
     /// The last entry applied, as the metrics tell it, and since when.
     applied: f64,
@@ -24,7 +24,7 @@ pub struct Courtesy {
     began: Instant,
 }
 
-impl Courtesy {
+impl YieldToWrites {
     /// At the beginning of the work.
     pub fn new(metrics: &Arc<Metrics>) -> Self {
         Self {
@@ -66,15 +66,15 @@ mod tests {
 
     #[test]
     fn it_rests_only_while_somebody_writes() {
-        let mut courtesy = Courtesy::new(&Arc::new(Metrics::new(false)));
-        let (began, piece) = (courtesy.began, Duration::from_micros(100));
-        assert_eq!(courtesy.rest_after(0.0, began + piece), Duration::ZERO);
-        assert_eq!(courtesy.rest_after(1.0, began + piece), piece * REST);
+        let mut throttle = YieldToWrites::new(&Arc::new(Metrics::new(false)));
+        let (began, piece) = (throttle.began, Duration::from_micros(100));
+        assert_eq!(throttle.rest_after(0.0, began + piece), Duration::ZERO);
+        assert_eq!(throttle.rest_after(1.0, began + piece), piece * REST);
         assert_eq!(
-            courtesy.rest_after(1.0, began + piece * 2),
+            throttle.rest_after(1.0, began + piece * 2),
             piece * 2 * REST
         );
         let later = began + piece * 2 + WRITING;
-        assert_eq!(courtesy.rest_after(1.0, later), Duration::ZERO);
+        assert_eq!(throttle.rest_after(1.0, later), Duration::ZERO);
     }
 }
