@@ -74,7 +74,7 @@ impl Api {
             let (user, password) = with_password(&user, "Password: ").await?;
             api.authorization = Some(format!(
                 "Basic {}",
-                json::base64(format!("{user}:{password}").as_bytes())
+                json::base64(format!("{user}:{password}").as_bytes()).trim_matches('"')
             ));
         }
         if !line.flag("no-sync") {

@@ -61,7 +61,9 @@ pub(super) async fn run(api: &Api, kind: &str, verb: &str, line: &Line) -> Resul
             let roles: Vec<_> = items(&answer["roles"])
                 .map(|role| text(&role["role"]))
                 .collect();
-            format!("User: {name}\nRoles: {}", roles.join(" "))
+            // etcdctl 3.4 puts extra spaces before the roles.
+            let padding = " ".repeat(roles.len());
+            format!("User: {name}\nRoles: {padding}{}", roles.join(" "))
         }
         "get" => {
             let paths = |access: &str| {
