@@ -38,6 +38,11 @@ const CHUNKS_MAX: usize = 64;
 /// A process may have been started and not be on the list yet: pause before the next look, and how many looks.
 const LOOK_AGAIN: Duration = Duration::from_millis(2);
 const LOOKS_MAX: u32 = 100;
+/// The kernel's table of connections may skip a line while it changes, so it is read up to this many times.
+const TABLE_READS_MAX: u32 = 3;
+/// Connections whose dialer is looked up at the same time. Without a bound, a busy machine collapses: slow lookups make
+/// members give up and dial again.
+const LOOKUPS_AT_ONCE: usize = 8;
 
 /// What happens to bytes on their way from one member to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -112,6 +117,7 @@ impl Network {
     fn new(size: usize) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
+            .max_blocking_threads(LOOKUPS_AT_ONCE)
             .thread_name("network")
             .enable_all()
             .build();
@@ -144,7 +150,7 @@ impl Network {
                 let (paths, broken) = (paths.clone(), Arc::clone(&broken));
                 tokio::spawn(async move {
                     // Reading the kernel's tables takes its time, in which nothing else may wait.
-                    let from = spawn_blocking(move || find(|| who(dialer, door))).await;
+                    let from = spawn_blocking(move || who(dialer, door)).await;
                     if let Ok(Some(from)) = from {
                         let way = Way { from, to: place };
                         carry(socket, target, way, paths, dice, broken).await;
@@ -224,7 +230,7 @@ const CUT: Path = Path {
     broken_one_in: 0,
 };
 
-/// Looks again for a while. Who has hung up already has no socket any more and is not found.
+/// Repeats a lookup for a while.
 fn find(who: impl Fn() -> Option<usize>) -> Option<usize> {
     (0..LOOKS_MAX).find_map(|_| {
         who().or_else(|| {
@@ -236,15 +242,19 @@ fn find(who: impl Fn() -> Option<usize>) -> Option<usize> {
 
 /// Which member's process owns the dialer's end of a connection through this door.
 fn resident(dialer: SocketAddr, door: SocketAddr, residents: &Residents) -> Option<usize> {
-    let link = format!("socket:[{}]", inode(dialer, door)?);
-    let residents = residents.lock().expect("nobody panics with it").clone();
+    let inode = (0..TABLE_READS_MAX).find_map(|_| inode(dialer, door));
+    // A socket that its dialer has closed has the number 0.
+    let link = format!("socket:[{}]", inode.filter(|number| *number != 0)?);
     let owns = |pid: u32| {
         let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
         let mut links = descriptors.filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
         links.find(|found| found.as_os_str() == link.as_str())
     };
-    let found = residents.iter().find(|(_, pid)| owns(**pid).is_some());
-    found.map(|(place, _)| *place)
+    find(|| {
+        let residents = residents.lock().expect("nobody panics with it").clone();
+        let found = residents.iter().find(|(_, pid)| owns(**pid).is_some());
+        found.map(|(place, _)| *place)
+    })
 }
 
 /// Number of the dialer's socket, from the kernel's table of IPv4 connections. Both ends count: connections to two
