@@ -188,6 +188,11 @@ impl Replay {
             if record.kind == Kind::Crc {
                 stop.marked |= offset > 0;
                 stop.group = offset;
+                // A snapshot record is committed within its group. If a crash tore the group between the two, the
+                // snapshot was discarded at the next start, and a later commit index must not revive its record.
+                if offset > 0 {
+                    self.uncommitted.clear();
+                }
             }
             stop.records += 1;
             stop.offset = end;

@@ -305,6 +305,20 @@ fn snapshot_from_the_leader_may_lie_beyond_the_log() {
     );
 }
 
+/// The member discarded the snapshot after the crash and caught up through the log. Its next start must not need it.
+#[test]
+fn snapshot_record_of_a_torn_group_never_counts() {
+    check(
+        |log| {
+            log.snapshot(&snapshot_at(2));
+            log.checksum();
+            (1..=3).for_each(|index| log.entry(&entry(1, index, 9)));
+            log.state(&committed(3));
+        },
+        Ok(recovered(committed(3), (0, 0), vec![1, 2, 3])),
+    );
+}
+
 #[test]
 fn what_a_snapshot_from_the_leader_contradicts_is_let_go() {
     // The log held entries of an old term that were never committed; the leader's log went another
