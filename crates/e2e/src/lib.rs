@@ -35,4 +35,5 @@ pub mod process;
 pub mod recorder;
 pub mod server;
 pub mod small_disk;
+mod socket_inode;
 pub mod transcript;

@@ -30,6 +30,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::cluster::{Cluster, Residents};
 use crate::dice::Dice;
+use crate::socket_inode;
 
 /// Bytes that are taken from a socket at once.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -38,8 +39,6 @@ const CHUNKS_MAX: usize = 64;
 /// A process may have been started and not be on the list yet: pause before the next look, and how many looks.
 const LOOK_AGAIN: Duration = Duration::from_millis(2);
 const LOOKS_MAX: u32 = 100;
-/// The kernel's table of connections may skip a line while it changes, so it is read up to this many times.
-const TABLE_READS_MAX: u32 = 3;
 /// Connections whose dialer is looked up at the same time. Without a bound, a busy machine collapses: slow lookups make
 /// members give up and dial again.
 const LOOKUPS_AT_ONCE: usize = 8;
@@ -242,9 +241,7 @@ fn find(who: impl Fn() -> Option<usize>) -> Option<usize> {
 
 /// Which member's process owns the dialer's end of a connection through this door.
 fn resident(dialer: SocketAddr, door: SocketAddr, residents: &Residents) -> Option<usize> {
-    let inode = (0..TABLE_READS_MAX).find_map(|_| inode(dialer, door));
-    // A socket that its dialer has closed has the number 0.
-    let link = format!("socket:[{}]", inode.filter(|number| *number != 0)?);
+    let link = format!("socket:[{}]", socket_inode::find(dialer, door)?);
     let owns = |pid: u32| {
         let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
         let mut links = descriptors.filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
@@ -255,27 +252,6 @@ fn resident(dialer: SocketAddr, door: SocketAddr, residents: &Residents) -> Opti
         let found = residents.iter().find(|(_, pid)| owns(**pid).is_some());
         found.map(|(place, _)| *place)
     })
-}
-
-/// Number of the dialer's socket, from the kernel's table of IPv4 connections. Both ends count: connections to two
-/// places may leave from the same port.
-fn inode(dialer: SocketAddr, door: SocketAddr) -> Option<u64> {
-    let wanted = [in_table(dialer)?, in_table(door)?];
-    let table = fs::read_to_string("/proc/net/tcp").ok()?;
-    let line = table.lines().find(|line| {
-        let ends = line.split_whitespace().skip(1).take(2);
-        ends.eq(wanted.iter().map(String::as_str))
-    })?;
-    line.split_whitespace().nth(9)?.parse().ok()
-}
-
-/// An address as the kernel's table has it.
-fn in_table(address: SocketAddr) -> Option<String> {
-    let SocketAddr::V4(address) = address else {
-        return None;
-    };
-    let octets = u32::from_ne_bytes(address.ip().octets());
-    Some(format!("{octets:08X}:{:04X}", address.port()))
 }
 
 /// One connection, from the first byte to the last.
