@@ -67,7 +67,8 @@ fn own_etcdctl_in_all_forms_beside_official_on_older_servers() {
 
 /// What a tool writes, script and server being given.
 fn transcript(tool: PathBuf, subject: Subject, script: &str) -> Option<Vec<String>> {
-    let server = Server::start(subject, &[])?;
+    // A login has to fit into the tools' dial timeout, also on a busy machine.
+    let server = Server::start(subject, &["--bcrypt-cost=4"])?;
     server.wait_storage_version();
     Some(Session::new(tool, RELEASE, server).transcript(script))
 }
