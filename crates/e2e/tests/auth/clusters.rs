@@ -136,6 +136,10 @@ fn lagging_member_catches_up_before_it_judges_a_token_or_write() {
     add_ann(&root);
     let old = there.login("ann");
     cluster.signal(lagging, Signal::STOP);
+    // A backlog, so that the calls reach the member before the login does.
+    let mut large = put_request("large", 0, false);
+    large.value = vec![0; 100_000].into();
+    (0..50).for_each(|_| root.must(rpc("KV/Put", large.clone())));
     root.must(grant("ann", Readwrite, "new", ""));
     let new = there.with_token(&root.login("ann").token);
     let calls = [
