@@ -5,7 +5,7 @@
 //! a flag of yes and no takes its value only after `=`. `--` ends the flags.
 //!
 //! Words are bytes, and so are arguments and the values of flags that take a key or a path. All other
-//! flags take text and refuse what is not UTF-8.
+//! flags take text and reject invalid UTF-8.
 //!
 //! Source: cobra v1.10.2 `command.go`, `Find`; pflag v1.0.10 `flag.go`, `parseArgs`.
 

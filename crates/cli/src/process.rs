@@ -7,7 +7,7 @@ use signal_hook::consts::{SIGPIPE, SIGXFSZ};
 
 use crate::failure::ERROR;
 
-/// The process id whose signals the kernel does not act upon by itself.
+/// The kernel applies no default signal actions to this process id.
 const INIT_PROCESS: u32 = 1;
 
 /// Makes a write beyond the limit of file sizes (`ulimit -f`) fail with "file too large". Without this

@@ -36,7 +36,7 @@ fn syntax(line: usize, reason: impl Into<String>) -> YamlError {
     YamlError::Syntax { line, reason }
 }
 
-/// A value with what is inside it.
+/// A YAML value and its children.
 #[derive(Debug)]
 pub(super) enum Node {
     /// A text, a number, a boolean or nothing.

@@ -31,7 +31,7 @@ const RESERVE_PER_STORED_BYTE: u64 = 4;
 /// Free space below which a disk that is not small is short, in bytes: another file of the log, and
 /// what is written between two looks.
 pub const FREE_BYTES_MIN: u64 = 96 << 20;
-/// Free inodes below which a disk is short: what is created while the alarm is on its way, and what frees space.
+/// Inodes kept in reserve for files created before the alarm takes effect, and for freeing space.
 pub const FREE_FILES_MIN: u64 = 64;
 /// Of a small disk the reserve is this part at most.
 const RESERVE_PART: u64 = 8;

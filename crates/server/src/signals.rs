@@ -16,7 +16,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use kvorum_logging::Line;
 
-/// The process id whose signals the kernel does not act upon by itself.
+/// The kernel applies no default signal actions to this process id.
 const INIT_PROCESS: u32 = 1;
 
 /// Takes over the signal for a file that would grow beyond the limit (`LimitFSIZE=` of systemd). It kills

@@ -302,7 +302,7 @@ mod tests {
         let refused = SnapshotRejection::Refused("given up".to_owned());
         assert!(begin().end(Err::<bool, _>(refused)).is_err());
         assert_eq!(all(), [0, 1, 1]);
-        // Whoever called for it is gone.
+        // The request is dropped before it finishes.
         drop(begin());
         assert_eq!(all(), [0, 1, 2]);
     }

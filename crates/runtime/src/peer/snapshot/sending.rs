@@ -248,7 +248,7 @@ impl ChunkSink {
     }
 }
 
-/// Makes the database file piece by piece behind its head, as the peer takes it; ends early when nobody does.
+/// Streams `head` and then the database file at the pace of the peer. Stops if the peer disconnects.
 fn encode_database(snapshot: &Backend, head: Bytes, mut out: ChunkSink) -> io::Result<u64> {
     let mut sizing = Sizing::new(snapshot);
     while sizing.step(SIZING_PAIRS).map_err(io::Error::other)? {
