@@ -197,7 +197,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
 ];
 
 /// Crates from outside that a pure crate may use; everything else needs a decision here.
-const PURE_OUTSIDE: &[(&str, &[&str])] = &[
+const ALLOWED_EXTERNAL: &[(&str, &[&str])] = &[
     ("kvorum-proto", &["bytes", "prost"]),
     (
         "kvorum-v2-store",
@@ -262,13 +262,13 @@ pub(crate) fn violations() -> Result<Vec<String>> {
     let mut lines = Vec::new();
     for package in packages {
         let name = package["name"].as_str().context("package without a name")?;
-        let Some((_, ours)) = ALLOWED.iter().find(|(known, _)| *known == name) else {
+        let Some((_, internal)) = ALLOWED.iter().find(|(known, _)| *known == name) else {
             lines.push(format!(
                 "{name}: not in the table of arrows (xtask/src/arrows.rs)"
             ));
             continue;
         };
-        let outside = PURE_OUTSIDE
+        let external = ALLOWED_EXTERNAL
             .iter()
             .find(|(known, _)| *known == name)
             .map(|(_, list)| list);
@@ -280,11 +280,11 @@ pub(crate) fn violations() -> Result<Vec<String>> {
             let target = dependency["name"]
                 .as_str()
                 .context("dependency without a name")?;
-            let is_ours = ALLOWED.iter().any(|(known, _)| *known == target);
-            if is_ours && !ours.contains(&target) {
+            let is_internal = ALLOWED.iter().any(|(known, _)| *known == target);
+            if is_internal && !internal.contains(&target) {
                 lines.push(format!("{name} -> {target}: this arrow is not allowed"));
             }
-            if !is_ours && outside.is_some_and(|list| !list.contains(&target)) {
+            if !is_internal && external.is_some_and(|list| !list.contains(&target)) {
                 lines.push(format!(
                     "{name} -> {target}: not on the allow-list of a pure crate"
                 ));

@@ -17,17 +17,17 @@ type Imports = BTreeMap<String, BTreeSet<String>>;
 pub(crate) fn violations(sources: &[Source]) -> Result<Vec<String>> {
     let mut crates: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
     for source in sources {
-        if let Some((folder, file)) = source.path.split_once("/src/") {
-            let files = crates.entry(folder).or_default();
+        if let Some((directory, file)) = source.path.split_once("/src/") {
+            let files = crates.entry(directory).or_default();
             files.push((file, &source.text));
         }
     }
     let mut found = Vec::new();
-    for (folder, files) in crates {
-        let imports = imports(&files).with_context(|| format!("in {folder}"))?;
-        found.extend(circles(&imports).iter().map(|circle| {
-            let modules = circle.join(", ");
-            format!("{folder}: the modules {modules} import each other in a circle")
+    for (directory, files) in crates {
+        let imports = imports(&files).with_context(|| format!("in {directory}"))?;
+        found.extend(cycles(&imports).iter().map(|cycle| {
+            let modules = cycle.join(", ");
+            format!("{directory}: the modules {modules} import each other in a circle")
         }));
     }
     Ok(found)
@@ -35,39 +35,45 @@ pub(crate) fn violations(sources: &[Source]) -> Result<Vec<String>> {
 
 /// What each top-level module of a crate imports from the others. Files are named by their place below `src`.
 fn imports(files: &[(&str, &str)]) -> Result<Imports> {
-    let places: Vec<(Vec<&str>, &str)> = files
+    let module_files: Vec<(Vec<&str>, &str)> = files
         .iter()
-        .map(|(file, text)| (place(file), *text))
-        .filter(|(place, _)| !place.contains(&"tests"))
+        .map(|(file, text)| (module_path(file), *text))
+        .filter(|(module_path, _)| !module_path.contains(&"tests"))
         .collect();
-    let modules: BTreeSet<&str> = places
+    let modules: BTreeSet<&str> = module_files
         .iter()
-        .filter_map(|(place, _)| place.first().copied())
+        .filter_map(|(module_path, _)| module_path.first().copied())
         .collect();
     let mut roots = Vec::new();
-    for (_, text) in places.iter().filter(|(place, _)| place.is_empty()) {
+    for (_, text) in module_files
+        .iter()
+        .filter(|(module_path, _)| module_path.is_empty())
+    {
         roots.extend(paths(text)?);
     }
     // Items that the crate root imports can be used by their own name.
-    let home = |name: &str| {
+    let defining_module = |name: &str| {
         let path = roots
             .iter()
             .find(|path| path.len() > 1 && path.last().is_some_and(|last| last == name));
         path.map(|path| path[0].clone())
     };
     let mut imports = Imports::new();
-    for (place, text) in places.iter().filter(|(place, _)| !place.is_empty()) {
+    for (module_path, text) in module_files
+        .iter()
+        .filter(|(module_path, _)| !module_path.is_empty())
+    {
         for path in paths(text)? {
-            let Some(name) = from_root(place, &path) else {
+            let Some(name) = top_level_name(module_path, &path) else {
                 continue;
             };
             let module = match modules.contains(name) {
                 true => Some(name.to_owned()),
-                false => home(name),
+                false => defining_module(name),
             };
-            if let Some(module) = module.filter(|module| module != place[0]) {
+            if let Some(module) = module.filter(|module| module != module_path[0]) {
                 imports
-                    .entry(place[0].to_owned())
+                    .entry(module_path[0].to_owned())
                     .or_default()
                     .insert(module);
             }
@@ -77,21 +83,21 @@ fn imports(files: &[(&str, &str)]) -> Result<Imports> {
 }
 
 /// The modules around a file and its own: `peer/link.rs` is `[peer, link]`, `lib.rs` is the root.
-fn place(file: &str) -> Vec<&str> {
-    let mut place: Vec<&str> = file.trim_end_matches(".rs").split('/').collect();
-    if matches!(place.last(), Some(&"mod" | &"lib" | &"main")) {
-        place.pop();
+fn module_path(file: &str) -> Vec<&str> {
+    let mut module_path: Vec<&str> = file.trim_end_matches(".rs").split('/').collect();
+    if matches!(module_path.last(), Some(&"mod" | &"lib" | &"main")) {
+        module_path.pop();
     }
-    place
+    module_path
 }
 
 /// The first name of a path, relative to the crate root. `None` for other crates and for paths within the same module.
-fn from_root<'a>(place: &[&str], path: &'a [String]) -> Option<&'a str> {
+fn top_level_name<'a>(module_path: &[&str], path: &'a [String]) -> Option<&'a str> {
     let up = path.iter().take_while(|name| *name == "super").count();
     let is_rooted = path.first().is_some_and(|name| name == "crate");
     match is_rooted {
         true => path.get(1),
-        false if up == place.len() => path.get(up),
+        false if up == module_path.len() => path.get(up),
         false => None,
     }
     .map(String::as_str)
@@ -149,37 +155,37 @@ impl<'ast> Visit<'ast> for Paths {
 }
 
 /// Groups of modules of which each reaches each other one.
-fn circles(imports: &Imports) -> Vec<Vec<String>> {
+fn cycles(imports: &Imports) -> Vec<Vec<String>> {
     let reach: Imports = imports
         .keys()
-        .map(|module| (module.clone(), reached(imports, module)))
+        .map(|module| (module.clone(), reachable(imports, module)))
         .collect();
-    let mut circles = BTreeSet::new();
-    for (module, reached) in &reach {
+    let mut cycles = BTreeSet::new();
+    for (module, reachable) in &reach {
         let back = |other: &&String| {
             reach
                 .get(*other)
-                .is_some_and(|reached| reached.contains(module))
+                .is_some_and(|reachable| reachable.contains(module))
         };
-        let circle: Vec<String> = reached.iter().filter(back).cloned().collect();
-        if circle.len() > 1 {
-            circles.insert(circle);
+        let cycle: Vec<String> = reachable.iter().filter(back).cloned().collect();
+        if cycle.len() > 1 {
+            cycles.insert(cycle);
         }
     }
-    circles.into_iter().collect()
+    cycles.into_iter().collect()
 }
 
-fn reached(imports: &Imports, module: &str) -> BTreeSet<String> {
-    let mut reached = BTreeSet::new();
+fn reachable(imports: &Imports, module: &str) -> BTreeSet<String> {
+    let mut reachable = BTreeSet::new();
     let mut next = vec![module];
     while let Some(module) = next.pop() {
         for import in imports.get(module).into_iter().flatten() {
-            if reached.insert(import.clone()) {
+            if reachable.insert(import.clone()) {
                 next.push(import);
             }
         }
     }
-    reached
+    reachable
 }
 
 #[cfg(test)]
@@ -187,11 +193,11 @@ mod tests {
     use super::*;
 
     fn found(files: &[(&str, &str)]) -> Vec<Vec<String>> {
-        circles(&imports(files).expect("code that can be parsed"))
+        cycles(&imports(files).expect("code that can be parsed"))
     }
 
     #[test]
-    fn circles_are_found_however_they_are_written() {
+    fn cycles_are_detected_for_every_import_syntax() {
         for back in [
             "use crate::a::A;",
             "use super::{c, a::{self, A}};",
@@ -210,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn modules_may_import_their_own_parts_and_tests_anything() {
+    fn submodules_and_tests_are_exempt() {
         let files = [
             ("lib.rs", "mod a; mod b;"),
             (
@@ -226,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_circle_in_a_crate_is_a_finding() {
+    fn violation_names_crate_and_modules() {
         let source = |path: &str, text: &str| Source {
             path: path.to_owned(),
             text: text.to_owned(),

@@ -15,18 +15,23 @@ pub(crate) fn run() -> Result<()> {
         command.current_dir(root());
         command
     };
-    let python = paths(".py")?;
-    check(tool("ruff").arg("check").args(&python))?;
-    check(tool("ruff").args(["format", "--diff"]).args(&python))?;
-    check(tool("mypy").args(&python))?;
+    let python = source_paths(".py")?;
+    run_linter(tool("ruff").arg("check").args(&python))?;
+    run_linter(tool("ruff").args(["format", "--diff"]).args(&python))?;
+    run_linter(tool("mypy").args(&python))?;
 
     let go = peers::go()?;
     let go_root = peers::output(Command::new(&go).args(["env", "GOROOT"]))?;
     let mut gofmt = Command::new(format!("{}/bin/gofmt", go_root.trim()));
-    let unformatted = peers::output(gofmt.current_dir(root()).arg("-l").args(paths(".go")?))?;
+    let unformatted = peers::output(
+        gofmt
+            .current_dir(root())
+            .arg("-l")
+            .args(source_paths(".go")?),
+    )?;
     ensure!(unformatted.is_empty(), "run gofmt -w on:\n{unformatted}");
     // The options of the build, so that its compiled packages are reused.
-    check(
+    run_linter(
         Command::new(go)
             .current_dir(root().join("crates/e2e/clients/go"))
             .envs([("GOTOOLCHAIN", "local"), ("CGO_ENABLED", "0")])
@@ -34,14 +39,14 @@ pub(crate) fn run() -> Result<()> {
     )
 }
 
-fn paths(suffix: &str) -> Result<Vec<String>> {
+fn source_paths(suffix: &str) -> Result<Vec<String>> {
     Ok(source::files(suffix)?
         .into_iter()
         .map(|file| file.path)
         .collect())
 }
 
-fn check(command: &mut Command) -> Result<()> {
+fn run_linter(command: &mut Command) -> Result<()> {
     let name = command.get_program().display().to_string();
     let status = command.status().with_context(|| format!("start {name}"))?;
     ensure!(status.success(), "{name}: {status}");

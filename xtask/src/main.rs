@@ -41,15 +41,15 @@ const USAGE: &str = "usage: cargo xtask COMMAND
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let outcome = match words.as_slice() {
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let outcome = match arguments.as_slice() {
         ["codegen"] => codegen::write(),
         ["codegen", "--check"] => codegen::check(),
         ["dashboard"] => dashboard::check(),
         ["tidy"] => tidy::run(),
         ["lint"] => lint::run(),
         ["peers"] => peers::set_up(),
-        ["sim", words @ ..] => sim::run(words),
+        ["sim", arguments @ ..] => sim::run(arguments),
         ["test", stages @ ..] => test::run(stages),
         _ => {
             eprintln!("{USAGE}");

@@ -20,9 +20,9 @@ mod bugs;
 /// Seeds that a bug may take to be found twice.
 const SEEDS_MAX: u64 = 300;
 /// Seeds that must hold without a bug.
-const SEEDS_SOUND: u64 = 5;
+const BASELINE_SEEDS: u64 = 5;
 /// Bugs that are looked for at the same time, one per core of the machines that tests run on.
-const SIDE_BY_SIDE: usize = 2;
+const PARALLEL_JOBS: usize = 2;
 /// What the simulator calls a panic.
 const PANIC: &str = "no machine panics";
 /// The crates that the simulator is made of.
@@ -56,23 +56,25 @@ struct Bug {
 /// Looks for each bug whose name holds `name` and prints a row of the table in `docs/testing.md` for it.
 pub(crate) fn run(name: &str) -> Result<()> {
     let tree = root().join("target/planted/tree");
-    let mut files = sound_copy()?;
+    let mut files = read_sources()?;
     for (number, bug) in (1..).zip(bugs::BUGS) {
-        plant(&mut files, bug, number)?;
+        plant_bug(&mut files, bug, number)?;
     }
-    write_out(&files, &tree)?;
-    build(&tree)?;
-    let sound = failures(0, SEEDS_SOUND, None)?;
-    ensure!(sound.is_empty(), "fails without a bug: {sound:?}");
+    sync_tree(&files, &tree)?;
+    build_simulator(&tree)?;
+    let baseline = failing_seeds(0, BASELINE_SEEDS, None)?;
+    ensure!(baseline.is_empty(), "fails without a bug: {baseline:?}");
     println!("| bug | seeds until found | and again | found by |");
     println!("|---|---|---|---|");
-    let asked = (1..).zip(bugs::BUGS);
-    let asked: Vec<_> = asked.filter(|(_, bug)| bug.name.contains(name)).collect();
+    let selected = (1..).zip(bugs::BUGS);
+    let selected: Vec<_> = selected
+        .filter(|(_, bug)| bug.name.contains(name))
+        .collect();
     let mut missed = 0;
-    for some in asked.chunks(SIDE_BY_SIDE) {
+    for batch in selected.chunks(PARALLEL_JOBS) {
         let rows: Vec<Result<_>> = thread::scope(|scope| {
-            let look = |(number, bug)| scope.spawn(move || look_for(bug, number));
-            let threads: Vec<_> = some.iter().copied().map(look).collect();
+            let spawn = |(number, bug)| scope.spawn(move || detect_bug(bug, number));
+            let threads: Vec<_> = batch.iter().copied().map(spawn).collect();
             let joined = threads.into_iter().map(|it| it.join().expect("no panic"));
             joined.collect()
         });
@@ -87,16 +89,22 @@ pub(crate) fn run(name: &str) -> Result<()> {
 }
 
 /// The row of a bug in the table, and whether it was found as it must be.
-fn look_for(bug: &Bug, number: u32) -> Result<(String, bool)> {
-    let found = failures(number, SEEDS_MAX, bug.drill)?;
-    let judged: Vec<_> = found.iter().filter(|(_, by)| by != PANIC).collect();
-    let mut by: Vec<&str> = judged.iter().map(|(_, by)| &**by).collect();
-    by.dedup();
-    Ok(match &judged[..] {
+fn detect_bug(bug: &Bug, number: u32) -> Result<(String, bool)> {
+    let found = failing_seeds(number, SEEDS_MAX, bug.drill)?;
+    let checker_failures: Vec<_> = found
+        .iter()
+        .filter(|(_, violated)| violated != PANIC)
+        .collect();
+    let mut violated: Vec<&str> = checker_failures
+        .iter()
+        .map(|(_, violated)| &**violated)
+        .collect();
+    violated.dedup();
+    Ok(match &checker_failures[..] {
         [(first, _), (second, _), ..] => {
-            let by = by.join("; ");
+            let violated = violated.join("; ");
             (
-                format!("| {} | {first} | {second} | {by} |", bug.name),
+                format!("| {} | {first} | {second} | {violated} |", bug.name),
                 true,
             )
         }
@@ -108,7 +116,7 @@ fn look_for(bug: &Bug, number: u32) -> Result<(String, bool)> {
 }
 
 /// The pure crates and what they are built with, by their place below the root.
-fn sound_copy() -> Result<Files> {
+fn read_sources() -> Result<Files> {
     let mut files = Files::new();
     for name in CRATES {
         read_directory(&Path::new("crates").join(name), &mut files)?;
@@ -129,26 +137,26 @@ fn sound_copy() -> Result<Files> {
     Ok(files)
 }
 
-fn read_directory(below: &Path, files: &mut Files) -> Result<()> {
-    let directory = root().join(below);
+fn read_directory(relative: &Path, files: &mut Files) -> Result<()> {
+    let directory = root().join(relative);
     let entries = fs::read_dir(&directory);
     for entry in entries.with_context(|| format!("read {}", directory.display()))? {
         let entry = entry?;
-        let below = below.join(entry.file_name());
+        let relative = relative.join(entry.file_name());
         if entry.file_type()?.is_dir() {
-            read_directory(&below, files)?;
+            read_directory(&relative, files)?;
         } else {
-            files.insert(below, fs::read(entry.path())?);
+            files.insert(relative, fs::read(entry.path())?);
         }
     }
     Ok(())
 }
 
-fn plant(files: &mut Files, bug: &Bug, number: u32) -> Result<()> {
+fn plant_bug(files: &mut Files, bug: &Bug, number: u32) -> Result<()> {
     let broken = bug.change.1;
     let broken = broken.replace("BUG", &format!("kvorum_proto::planted({number})"));
-    let place = Path::new("crates").join(bug.file);
-    replace_once(files, &place, (bug.change.0, &broken)).context(bug.name)
+    let path = Path::new("crates").join(bug.file);
+    replace_once(files, &path, (bug.change.0, &broken)).context(bug.name)
 }
 
 /// Replaces a text that stands in a file once.
@@ -156,10 +164,10 @@ fn replace_once(files: &mut Files, file: &Path, (from, to): (&str, &str)) -> Res
     let bytes = files.get_mut(file);
     let bytes = bytes.with_context(|| format!("{} is not there", file.display()))?;
     let text = String::from_utf8(std::mem::take(bytes))?;
-    let places = text.matches(from).count();
+    let matches = text.matches(from).count();
     ensure!(
-        places == 1,
-        "{places} places for a change in {}",
+        matches == 1,
+        "{matches} places for a change in {}",
         file.display()
     );
     *bytes = text.replace(from, to).into();
@@ -167,11 +175,11 @@ fn replace_once(files: &mut Files, file: &Path, (from, to): (&str, &str)) -> Res
 }
 
 /// Makes a tree hold these files and no others; what is as it was is not touched, so that it is not built again.
-fn write_out(files: &Files, tree: &Path) -> Result<()> {
-    remove_others(tree, tree, files)?;
-    for (below, bytes) in files {
-        let path = tree.join(below);
-        if fs::read(&path).is_ok_and(|there| there == *bytes) {
+fn sync_tree(files: &Files, tree: &Path) -> Result<()> {
+    remove_stale_files(tree, tree, files)?;
+    for (relative, bytes) in files {
+        let path = tree.join(relative);
+        if fs::read(&path).is_ok_and(|existing| existing == *bytes) {
             continue;
         }
         let parent = path.parent().context("a file lies in a directory")?;
@@ -181,7 +189,7 @@ fn write_out(files: &Files, tree: &Path) -> Result<()> {
     Ok(())
 }
 
-fn remove_others(tree: &Path, directory: &Path, files: &Files) -> Result<()> {
+fn remove_stale_files(tree: &Path, directory: &Path, files: &Files) -> Result<()> {
     if !directory.exists() {
         return Ok(());
     }
@@ -189,7 +197,7 @@ fn remove_others(tree: &Path, directory: &Path, files: &Files) -> Result<()> {
         let entry = entry?;
         let path = entry.path();
         if entry.file_type()?.is_dir() {
-            remove_others(tree, &path, files)?;
+            remove_stale_files(tree, &path, files)?;
         } else if !files.contains_key(path.strip_prefix(tree)?) {
             fs::remove_file(&path)?;
         }
@@ -197,10 +205,10 @@ fn remove_others(tree: &Path, directory: &Path, files: &Files) -> Result<()> {
     Ok(())
 }
 
-fn build(tree: &Path) -> Result<()> {
+fn build_simulator(tree: &Path) -> Result<()> {
     let output = Command::new(env!("CARGO"))
         .args(["build", "--quiet", "--offline", "--package=kvorum-sim"])
-        .env("CARGO_TARGET_DIR", target())
+        .env("CARGO_TARGET_DIR", target_directory())
         .env("RUSTFLAGS", "-Awarnings")
         .current_dir(tree)
         .output()
@@ -213,13 +221,13 @@ fn build(tree: &Path) -> Result<()> {
     Ok(())
 }
 
-fn target() -> PathBuf {
+fn target_directory() -> PathBuf {
     root().join("target/planted/build")
 }
 
 /// The seeds that fail, counted from 1, each with the property that it broke first; two by a checker are enough.
-fn failures(bug: u32, seeds: u64, drill: Option<&str>) -> Result<Vec<(u64, String)>> {
-    let output = Command::new(target().join("debug/sim"))
+fn failing_seeds(bug: u32, seeds: u64, drill: Option<&str>) -> Result<Vec<(u64, String)>> {
+    let output = Command::new(target_directory().join("debug/sim"))
         .args(["--find", "2", "--seeds", &format!("0..{seeds}")])
         .args(drill.iter().flat_map(|drill| ["--drill", drill]))
         .env("PLANTED", bug.to_string())
@@ -228,21 +236,21 @@ fn failures(bug: u32, seeds: u64, drill: Option<&str>) -> Result<Vec<(u64, Strin
         .context("run the planted simulator")?;
     let mut found: Vec<(u64, String)> = Vec::new();
     for line in String::from_utf8_lossy(&output.stdout).lines() {
-        let Some((seed, story)) = line
+        let Some((seed, message)) = line
             .strip_prefix("seed ")
             .and_then(|line| line.split_once(": "))
         else {
             continue;
         };
         let seed = seed.parse::<u64>().context("a seed is a number")? + 1;
-        let property = story
+        let property = message
             .split_once(": ")
-            .map_or(story, |(property, _)| property);
+            .map_or(message, |(property, _)| property);
         match found.last_mut() {
             // Whatever else is wrong with a run that panics says more than the panic.
-            Some((last, by)) if *last == seed => {
-                if by == PANIC {
-                    property.clone_into(by);
+            Some((last, violated)) if *last == seed => {
+                if violated == PANIC {
+                    property.clone_into(violated);
                 }
             }
             _ => found.push((seed, property.to_owned())),

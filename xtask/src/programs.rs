@@ -26,7 +26,7 @@ pub(crate) struct TestProgram {
     /// Name of the library, the binary or the file below `tests`.
     pub(crate) target: String,
     path: PathBuf,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl TestProgram {
@@ -34,8 +34,8 @@ impl TestProgram {
     pub(crate) fn command(&self) -> Command {
         let mut command = Command::new(&self.path);
         command
-            .current_dir(&self.folder)
-            .env("CARGO_MANIFEST_DIR", &self.folder);
+            .current_dir(&self.directory)
+            .env("CARGO_MANIFEST_DIR", &self.directory);
         command
     }
 }
@@ -61,7 +61,9 @@ impl Programs {
         };
         for line in output.stdout.split(|byte| *byte == b'\n') {
             if !line.is_empty() {
-                programs.note(&serde_json::from_slice(line).context("read cargo's messages")?)?;
+                programs.record_artifact(
+                    &serde_json::from_slice(line).context("read cargo's messages")?,
+                )?;
             }
         }
         programs.tests.sort();
@@ -69,19 +71,19 @@ impl Programs {
         Ok(programs)
     }
 
-    fn note(&mut self, message: &Value) -> Result<()> {
+    fn record_artifact(&mut self, message: &Value) -> Result<()> {
         let Some(path) = message["executable"].as_str().map(PathBuf::from) else {
             return Ok(());
         };
-        let target = text(&message["target"]["name"])?;
+        let target = json_string(&message["target"]["name"])?;
         if message["profile"]["test"] == true {
-            let manifest = PathBuf::from(text(&message["manifest_path"])?);
-            let folder = manifest.parent().context("a manifest lies in a folder")?;
+            let manifest = PathBuf::from(json_string(&message["manifest_path"])?);
+            let directory = manifest.parent().context("a manifest lies in a folder")?;
             self.tests.push(TestProgram {
-                package: package(&text(&message["package_id"])?),
+                package: package_name(&json_string(&message["package_id"])?),
                 target,
                 path,
-                folder: folder.to_owned(),
+                directory: directory.to_owned(),
             });
         } else if message["target"]["kind"][0] == "bin" {
             self.binaries.push((target, path));
@@ -97,7 +99,7 @@ impl Programs {
     }
 }
 
-fn text(value: &Value) -> Result<String> {
+fn json_string(value: &Value) -> Result<String> {
     Ok(value
         .as_str()
         .with_context(|| format!("a text, not {value}"))?
@@ -105,7 +107,7 @@ fn text(value: &Value) -> Result<String> {
 }
 
 /// The name in `path+file:///src/crates/member#kvorum-member@0.1.0` or `path+file:///src/xtask#0.1.0`.
-fn package(id: &str) -> String {
+fn package_name(id: &str) -> String {
     let (path, fragment) = id.rsplit_once('#').unwrap_or(("", id));
     match fragment.split_once('@') {
         Some((name, _)) => name.to_owned(),
@@ -115,12 +117,12 @@ fn package(id: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::package;
+    use super::package_name;
 
     #[test]
-    fn a_package_is_named_with_and_without_its_own_name() {
+    fn package_name_is_parsed_from_both_id_formats() {
         let named = "path+file:///src/crates/member#kvorum-member@0.1.0";
-        assert_eq!(package(named), "kvorum-member");
-        assert_eq!(package("path+file:///src/xtask#0.1.0"), "xtask");
+        assert_eq!(package_name(named), "kvorum-member");
+        assert_eq!(package_name("path+file:///src/xtask#0.1.0"), "xtask");
     }
 }

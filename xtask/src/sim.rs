@@ -10,68 +10,74 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::{planted, root};
 
 /// Simulators that run side by side unless told: one per core of the machines that tests run on.
-const SIDE_BY_SIDE: u64 = 2;
+const DEFAULT_JOBS: u64 = 2;
 /// Seeds that one simulator runs before it is asked whether there is time left.
-const SEEDS_AT_ONCE: u64 = 20;
+const SEEDS_PER_BATCH: u64 = 20;
 /// What stands between a fault and the kind of use that it met, in the simulator's words, and between a fault and those that
 /// it never met.
-const AND: &str = " / ";
+const PAIR_SEPARATOR: &str = " / ";
 const DURING: &str = " during ";
 
 /// Passes the words on to the simulator, lets it run for a while, or plants bugs.
-pub(crate) fn run(words: &[&str]) -> Result<()> {
-    if let ["--planted", name @ ..] = words {
+pub(crate) fn run(arguments: &[&str]) -> Result<()> {
+    if let ["--planted", name @ ..] = arguments {
         return planted::run(&name.join(" "));
     }
-    let mut words = words.to_vec();
-    if let Some(minutes) = take(&mut words, "--minutes")? {
+    let mut arguments = arguments.to_vec();
+    if let Some(minutes) = take_numeric_option(&mut arguments, "--minutes")? {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let now = now.context("the clock is before 1970")?.as_secs();
         // No two runs are alike unless they are asked to be.
-        let from = take(&mut words, "--from")?.unwrap_or(now * 1_000);
-        let jobs = take(&mut words, "--jobs")?.unwrap_or(SIDE_BY_SIDE).max(1);
-        return run_for(Duration::from_secs(60 * minutes), from, jobs, &words);
+        let from = take_numeric_option(&mut arguments, "--from")?.unwrap_or(now * 1_000);
+        let jobs = take_numeric_option(&mut arguments, "--jobs")?
+            .unwrap_or(DEFAULT_JOBS)
+            .max(1);
+        return run_for(Duration::from_secs(60 * minutes), from, jobs, &arguments);
     }
-    build()?;
-    let failed = follow(start(&words)?, |line| println!("{line}"))?;
+    build_simulator()?;
+    let failed = read_results(spawn_simulator(&arguments)?, |line| println!("{line}"))?;
     ensure!(failed == 0, "the simulator found something");
     Ok(())
 }
 
 /// Takes an option with a number out of the words.
-fn take(words: &mut Vec<&str>, option: &str) -> Result<Option<u64>> {
-    let Some(place) = words.iter().position(|word| *word == option) else {
+fn take_numeric_option(arguments: &mut Vec<&str>, option: &str) -> Result<Option<u64>> {
+    let Some(index) = arguments.iter().position(|argument| *argument == option) else {
         return Ok(None);
     };
-    let number = words.get(place + 1).and_then(|word| word.parse().ok());
+    let number = arguments
+        .get(index + 1)
+        .and_then(|argument| argument.parse().ok());
     let number = number.with_context(|| format!("{option} wants a number"))?;
-    words.drain(place..place + 2);
+    arguments.drain(index..index + 2);
     Ok(Some(number))
 }
 
 /// New seeds until the time is over. Each failing one is named when it is found; what happened is told in the end.
-fn run_for(length: Duration, first: u64, jobs: u64, words: &[&str]) -> Result<()> {
-    build()?;
-    let begun = Instant::now();
+fn run_for(duration: Duration, first: u64, jobs: u64, arguments: &[&str]) -> Result<()> {
+    build_simulator()?;
+    let started = Instant::now();
     let (mut next, mut failed) = (first, 0);
-    let mut sum = Sum::default();
-    while begun.elapsed() < length {
+    let mut coverage = Coverage::default();
+    while started.elapsed() < duration {
         let mut running = Vec::new();
         for _ in 0..jobs {
-            let seeds = format!("{next}..{}", next + SEEDS_AT_ONCE);
-            next += SEEDS_AT_ONCE;
-            running.push(start(&[&["--seeds", &seeds, "--pairs"], words].concat())?);
+            let seeds = format!("{next}..{}", next + SEEDS_PER_BATCH);
+            next += SEEDS_PER_BATCH;
+            running.push(spawn_simulator(
+                &[&["--seeds", &seeds, "--pairs"], arguments].concat(),
+            )?);
         }
         for child in running {
-            failed += follow(child, |line| sum.add(line))?;
+            failed += read_results(child, |line| coverage.parse_line(line))?;
         }
-        let minutes = begun.elapsed().as_secs() / 60;
+        let minutes = started.elapsed().as_secs() / 60;
         println!(
             "{} seeds from {first} on, {failed} failed, {minutes} minutes",
             next - first
         );
     }
-    sum.print();
+    coverage.print();
     println!("{} seeds from {first} on, {failed} failed", next - first);
     ensure!(failed == 0, "the simulator found something");
     Ok(())
@@ -79,67 +85,67 @@ fn run_for(length: Duration, first: u64, jobs: u64, words: &[&str]) -> Result<()
 
 /// What several simulators have counted.
 #[derive(Default)]
-struct Sum {
+struct Coverage {
     counts: BTreeMap<String, u64>,
     /// The faults, each with the kinds of use that it never met; nobody has counted yet when there is none.
-    never: Option<BTreeMap<String, BTreeSet<String>>>,
-    never_here: BTreeMap<String, BTreeSet<String>>,
+    uncovered: Option<BTreeMap<String, BTreeSet<String>>>,
+    uncovered_in_run: BTreeMap<String, BTreeSet<String>>,
 }
 
-impl Sum {
+impl Coverage {
     /// Takes a line of a simulator.
-    fn add(&mut self, line: &str) {
+    fn parse_line(&mut self, line: &str) {
         let line = line.trim_start();
-        if let Some((fault, kinds)) = line
+        if let Some((fault, workloads)) = line
             .strip_prefix("never ")
             .and_then(|it| it.rsplit_once(DURING))
         {
-            let kinds = kinds.split(", ").map(str::to_owned).collect();
-            self.never_here.insert(fault.to_owned(), kinds);
+            let workloads = workloads.split(", ").map(str::to_owned).collect();
+            self.uncovered_in_run.insert(fault.to_owned(), workloads);
         } else if line.contains(" seeds, ") {
-            self.end_of_one();
-        } else if let Some((times, what)) = line.split_once(' ')
+            self.finish_run();
+        } else if let Some((times, event)) = line.split_once(' ')
             && let Ok(times) = times.parse::<u64>()
         {
-            *self.counts.entry(what.to_owned()).or_default() += times;
+            *self.counts.entry(event.to_owned()).or_default() += times;
         }
     }
 
     /// One simulator has told everything: what it has met is met.
-    fn end_of_one(&mut self) {
-        let mut here = std::mem::take(&mut self.never_here);
-        self.never = Some(match self.never.take() {
+    fn finish_run(&mut self) {
+        let mut here = std::mem::take(&mut self.uncovered_in_run);
+        self.uncovered = Some(match self.uncovered.take() {
             None => here,
-            Some(mut never) => {
-                never.retain(|fault, kinds| {
+            Some(mut uncovered) => {
+                uncovered.retain(|fault, workloads| {
                     let missing = here.remove(fault).unwrap_or_default();
-                    kinds.retain(|kind| missing.contains(kind));
-                    !kinds.is_empty()
+                    workloads.retain(|workload| missing.contains(workload));
+                    !workloads.is_empty()
                 });
-                never
+                uncovered
             }
         });
     }
 
     fn print(&self) {
-        let is_pair = |what: &str| what.contains(AND);
+        let is_pair = |event: &str| event.contains(PAIR_SEPARATOR);
         let (pairs, counts): (Vec<_>, Vec<_>) =
-            self.counts.iter().partition(|(what, _)| is_pair(what));
-        for (what, times) in counts {
-            if !what.starts_with("pairs of ") {
-                println!("{times:>12} {what}");
+            self.counts.iter().partition(|(event, _)| is_pair(event));
+        for (event, times) in counts {
+            if !event.starts_with("pairs of ") {
+                println!("{times:>12} {event}");
             }
         }
         println!("{:>12} pairs of a fault and a kind of use", pairs.len());
-        for (fault, kinds) in self.never.iter().flatten() {
-            let kinds: Vec<&str> = kinds.iter().map(String::as_str).collect();
-            println!("       never {fault}{DURING}{}", kinds.join(", "));
+        for (fault, workloads) in self.uncovered.iter().flatten() {
+            let workloads: Vec<&str> = workloads.iter().map(String::as_str).collect();
+            println!("       never {fault}{DURING}{}", workloads.join(", "));
         }
     }
 }
 
 /// Optimized: the seeds take a third of the time.
-fn build() -> Result<()> {
+fn build_simulator() -> Result<()> {
     let status = Command::new(env!("CARGO"))
         .args(["build", "--quiet", "--release", "--package=kvorum-sim"])
         .current_dir(root())
@@ -149,16 +155,16 @@ fn build() -> Result<()> {
     Ok(())
 }
 
-fn start(words: &[&str]) -> Result<Child> {
+fn spawn_simulator(arguments: &[&str]) -> Result<Child> {
     Command::new(root().join("target/release/sim"))
-        .args(words)
+        .args(arguments)
         .stdout(Stdio::piped())
         .spawn()
         .context("start the simulator")
 }
 
 /// Hands on what the simulator says, and prints failing seeds with the commit; returns how many seeds failed.
-fn follow(mut child: Child, mut hand_on: impl FnMut(&str)) -> Result<u64> {
+fn read_results(mut child: Child, mut on_line: impl FnMut(&str)) -> Result<u64> {
     let commit = commit();
     let mut failed = BTreeSet::new();
     let output = child.stdout.take().context("the simulator speaks")?;
@@ -172,7 +178,7 @@ fn follow(mut child: Child, mut hand_on: impl FnMut(&str)) -> Result<u64> {
                 failed.insert(seed.to_owned());
                 println!("commit {commit}, {line}");
             }
-            None => hand_on(&line),
+            None => on_line(&line),
         }
     }
     let status = child.wait()?;
@@ -198,8 +204,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_one_simulator_has_met_is_met() {
-        let mut sum = Sum::default();
+    fn pair_is_covered_if_any_run_covers_it() {
+        let mut coverage = Coverage::default();
         for line in [
             "           3 kills",
             "           2 deaths during a copy",
@@ -213,20 +219,26 @@ mod tests {
             "       never deaths during a copy during locks",
             "20 seeds, 1 failed",
         ] {
-            sum.add(line);
+            coverage.parse_line(line);
         }
-        assert_eq!((sum.counts["kills"], sum.counts["kills / locks"]), (7, 2));
-        let never = sum.never.expect("two have told everything");
-        let left: Vec<_> = never.iter().collect();
+        assert_eq!(
+            (coverage.counts["kills"], coverage.counts["kills / locks"]),
+            (7, 2)
+        );
+        let uncovered = coverage.uncovered.expect("two have told everything");
+        let left: Vec<_> = uncovered.iter().collect();
         let locks = BTreeSet::from(["locks".to_owned()]);
         assert_eq!(left, [(&"deaths during a copy".to_owned(), &locks)]);
     }
 
     #[test]
-    fn options_with_numbers_may_stand_anywhere() {
-        let mut words = vec!["--mix", "quiet", "--minutes", "30", "--members", "3"];
-        assert_eq!(take(&mut words, "--minutes").ok(), Some(Some(30)));
-        assert_eq!(words, ["--mix", "quiet", "--members", "3"]);
-        assert!(take(&mut vec!["--minutes"], "--minutes").is_err());
+    fn numeric_option_is_parsed_at_any_position() {
+        let mut arguments = vec!["--mix", "quiet", "--minutes", "30", "--members", "3"];
+        assert_eq!(
+            take_numeric_option(&mut arguments, "--minutes").ok(),
+            Some(Some(30))
+        );
+        assert_eq!(arguments, ["--mix", "quiet", "--members", "3"]);
+        assert!(take_numeric_option(&mut vec!["--minutes"], "--minutes").is_err());
     }
 }

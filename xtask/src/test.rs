@@ -22,17 +22,17 @@ use crate::{compat, root};
 const SKIP_LOG: &str = "target/skips.log";
 
 /// A program that takes longer hangs: it is ended and has failed, so that the others still run.
-const LONGEST_PROGRAM: Duration = Duration::from_secs(30 * 60);
+const PROGRAM_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// Between two looks whether a program has ended.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 struct Stage {
     name: &'static str,
-    work: Work,
+    action: Action,
 }
 
-enum Work {
+enum Action {
     /// A command of cargo: the words after `cargo`, and variables.
     Cargo(
         &'static [&'static str],
@@ -47,15 +47,15 @@ enum Work {
 const STAGES: &[Stage] = &[
     Stage {
         name: "format",
-        work: Work::Cargo(&["fmt", "--all", "--check"], &[]),
+        action: Action::Cargo(&["fmt", "--all", "--check"], &[]),
     },
     Stage {
         name: "tidy",
-        work: Work::Cargo(&["xtask", "tidy"], &[]),
+        action: Action::Cargo(&["xtask", "tidy"], &[]),
     },
     Stage {
         name: "clippy",
-        work: Work::Cargo(
+        action: Action::Cargo(
             &[
                 "clippy",
                 "--workspace",
@@ -69,7 +69,7 @@ const STAGES: &[Stage] = &[
     },
     Stage {
         name: "docs",
-        work: Work::Cargo(
+        action: Action::Cargo(
             &[
                 "doc",
                 "--workspace",
@@ -82,35 +82,35 @@ const STAGES: &[Stage] = &[
     },
     Stage {
         name: "dashboard",
-        work: Work::Cargo(&["xtask", "dashboard"], &[]),
+        action: Action::Cargo(&["xtask", "dashboard"], &[]),
     },
     Stage {
         name: "build",
-        work: Work::Build,
+        action: Action::Build,
     },
     Stage {
         name: "unit",
-        work: Work::Tests(|package| !matches!(package, SIMULATOR | END_TO_END), &[]),
+        action: Action::Tests(|package| !matches!(package, SIMULATOR | END_TO_END), &[]),
     },
     Stage {
         name: "examples",
-        work: Work::Cargo(&["test", "--workspace", "--doc", "--no-fail-fast"], &[]),
+        action: Action::Cargo(&["test", "--workspace", "--doc", "--no-fail-fast"], &[]),
     },
     Stage {
         name: "simulation",
-        work: Work::Tests(|package| package == SIMULATOR, &[]),
+        action: Action::Tests(|package| package == SIMULATOR, &[]),
     },
     Stage {
         name: "peers",
-        work: Work::Cargo(&["xtask", "peers"], &[]),
+        action: Action::Cargo(&["xtask", "peers"], &[]),
     },
     Stage {
         name: "lint",
-        work: Work::Cargo(&["xtask", "lint"], &[]),
+        action: Action::Cargo(&["xtask", "lint"], &[]),
     },
     Stage {
         name: "end-to-end",
-        work: Work::Tests(|package| package == END_TO_END, &["--test-threads=2"]),
+        action: Action::Tests(|package| package == END_TO_END, &["--test-threads=2"]),
     },
 ];
 
@@ -127,36 +127,36 @@ struct Tally {
 }
 
 /// Lines of a failed test's output that are told again at the end.
-const TOLD_AGAIN_LINES: usize = 4;
+const SUMMARY_LINES: usize = 4;
 
 /// The outputs of failed tests, which stand at the end of their program's.
 #[derive(Default)]
 struct FailedTests {
     /// A test with the first lines of what it wrote.
     found: Vec<(String, Vec<String>)>,
-    is_inside: bool,
+    in_test_output: bool,
 }
 
 impl FailedTests {
-    fn see(&mut self, line: &str) {
-        let begun = line
+    fn parse_line(&mut self, line: &str) {
+        let header = line
             .strip_prefix("---- ")
             .and_then(|rest| rest.strip_suffix(" stdout ----"));
-        if let Some(test) = begun {
+        if let Some(test) = header {
             self.found.push((test.to_owned(), Vec::new()));
-            self.is_inside = true;
+            self.in_test_output = true;
         } else if line == "failures:" {
-            self.is_inside = false;
-        } else if self.is_inside
+            self.in_test_output = false;
+        } else if self.in_test_output
             && !line.is_empty()
             && let Some((_, lines)) = self.found.last_mut()
-            && lines.len() < TOLD_AGAIN_LINES
+            && lines.len() < SUMMARY_LINES
         {
             lines.push(line.to_owned());
         }
     }
 
-    fn told(self, program: &str) -> impl Iterator<Item = String> {
+    fn summaries(self, program: &str) -> impl Iterator<Item = String> {
         self.found.into_iter().map(move |(test, lines)| {
             let lines = lines.iter().map(|line| format!("\n    {line}"));
             format!("{program}: {test}{}", lines.collect::<String>())
@@ -210,8 +210,8 @@ fn run_stage(stage: &Stage, built: &OnceCell<Programs>, tally: &mut Tally) -> Re
         Some(programs) => Ok(programs),
         None => Programs::build().map(|programs| built.get_or_init(|| programs)),
     };
-    match &stage.work {
-        Work::Cargo(arguments, environment) => {
+    match &stage.action {
+        Action::Cargo(arguments, environment) => {
             let mut command = Command::new(env!("CARGO"));
             command
                 .args(*arguments)
@@ -222,12 +222,12 @@ fn run_stage(stage: &Stage, built: &OnceCell<Programs>, tally: &mut Tally) -> Re
             }
             Ok(())
         }
-        Work::Build => {
+        Action::Build => {
             programs()?;
             tally.passed += 1;
             Ok(())
         }
-        Work::Tests(wanted, arguments) => {
+        Action::Tests(wanted, arguments) => {
             let programs = programs()?;
             for program in programs.tests.iter().filter(|test| wanted(&test.package)) {
                 let TestProgram {
@@ -255,13 +255,13 @@ fn run_program(name: &str, mut command: Command, tally: &mut Tally) -> Result<bo
         .spawn()
         .with_context(|| format!("start {name}"))?;
     let lines = BufReader::new(child.stdout.take().context("no output")?).lines();
-    let guard = thread::spawn(move || see_to_the_end(&mut child));
+    let watchdog = thread::spawn(move || wait_with_timeout(&mut child));
     let (mut failures, mut functions) = (0, 0);
     let mut failed_tests = FailedTests::default();
     for line in lines {
         let line = line?;
         println!("{line}");
-        failed_tests.see(&line);
+        failed_tests.parse_line(&line);
         let Some((path, verdict)) = line
             .strip_prefix("test ")
             .and_then(|rest| rest.rsplit_once(" ... "))
@@ -277,7 +277,10 @@ fn run_program(name: &str, mut command: Command, tally: &mut Tally) -> Result<bo
             _ => {}
         }
     }
-    let End { succeeded, late } = guard
+    let ProgramExit {
+        succeeded,
+        timed_out,
+    } = watchdog
         .join()
         .map_err(|_| anyhow!("lost {name}"))?
         .with_context(|| format!("wait for {name}"))?;
@@ -289,51 +292,51 @@ fn run_program(name: &str, mut command: Command, tally: &mut Tally) -> Result<bo
     if !succeeded {
         println!("failed: {name}");
     }
-    let told = tally.failures.len();
-    tally.failures.extend(failed_tests.told(name));
-    if late {
-        let limit = LONGEST_PROGRAM.as_secs();
+    let summaries = tally.failures.len();
+    tally.failures.extend(failed_tests.summaries(name));
+    if timed_out {
+        let limit = PROGRAM_TIMEOUT.as_secs();
         tally
             .failures
             .push(format!("{name} took longer than {limit} s and was ended"));
-    } else if !succeeded && tally.failures.len() == told {
+    } else if !succeeded && tally.failures.len() == summaries {
         // It ended before it could say why.
         tally.failures.push(name.to_owned());
     }
     Ok(succeeded && functions == 0)
 }
 
-struct End {
+struct ProgramExit {
     succeeded: bool,
-    late: bool,
+    timed_out: bool,
 }
 
 /// Waits for a program, and ends it when it is late. What it started and left running is ended with it: it holds the
 /// output open, and nobody would see that the program is over.
-fn see_to_the_end(child: &mut Child) -> io::Result<End> {
+fn wait_with_timeout(child: &mut Child) -> io::Result<ProgramExit> {
     let started = Instant::now();
-    let end_group = |group: u32| {
+    let kill_group = |group: u32| {
         Command::new("kill")
             .args(["-KILL", "--", &format!("-{group}")])
             .stderr(Stdio::null())
             .status()
     };
     let group = child.id();
-    let mut late = false;
+    let mut timed_out = false;
     let status = loop {
         if let Some(status) = child.try_wait()? {
             break status;
         }
-        if !late && started.elapsed() > LONGEST_PROGRAM {
-            late = true;
-            end_group(group)?;
+        if !timed_out && started.elapsed() > PROGRAM_TIMEOUT {
+            timed_out = true;
+            kill_group(group)?;
         }
-        thread::sleep(LOOK_AGAIN);
+        thread::sleep(POLL_INTERVAL);
     };
-    end_group(group)?;
-    Ok(End {
+    kill_group(group)?;
+    Ok(ProgramExit {
         succeeded: status.success(),
-        late,
+        timed_out,
     })
 }
 
@@ -372,7 +375,7 @@ mod tests {
     use super::{Tally, run_program};
 
     #[test]
-    fn what_failed_is_told_again_with_the_first_words_of_why() {
+    fn failure_summary_includes_first_lines_of_output() {
         let output = [
             "test one ... ok",
             "test two ... FAILED",
@@ -390,9 +393,9 @@ mod tests {
         program.args(["-c", &script]);
         let mut tally = Tally::default();
         run_program("a shell", program, &mut tally).expect("it starts");
-        let told = "a shell: two\n    thread two panicked at x.rs:1:1:\n    2, not 1";
+        let summaries = "a shell: two\n    thread two panicked at x.rs:1:1:\n    2, not 1";
         assert_eq!((tally.passed, tally.failed), (1, 1));
-        assert_eq!(tally.failures, [told]);
+        assert_eq!(tally.failures, [summaries]);
         let mut program = Command::new("sh");
         program.args(["-c", "echo 'test two ... FAILED'; kill -ABRT $$"]);
         let mut tally = Tally::default();
@@ -404,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_is_over_when_it_has_ended_whatever_it_left_running() {
+    fn leftover_child_process_does_not_block_the_run() {
         let mut program = Command::new("sh");
         program.args(["-c", "sleep 1000 & echo 'test a::b ... ok'"]);
         let mut tally = Tally::default();

@@ -26,7 +26,7 @@ const UNSAFE_ALLOWED: &str = concat!("allow(unsafe", "_code)");
 const UNSAFE_FILE: &str = "crates/storage/src/vfs/map.rs";
 
 /// Names that say nothing about what lies inside.
-const NAMELESS_MODULES: &[&str] = &["util", "utils", "common", "helpers", "misc", "manager"];
+const GENERIC_MODULE_NAMES: &[&str] = &["util", "utils", "common", "helpers", "misc", "manager"];
 
 /// Checks the whole project; every finding is printed.
 pub(crate) fn run() -> Result<()> {
@@ -34,11 +34,11 @@ pub(crate) fn run() -> Result<()> {
     let mut findings = arrows::violations()?;
     let sources = source::files(".rs")?;
     for source in &sources {
-        file_findings(source, &mut findings);
+        check_file(source, &mut findings);
     }
     findings.extend(cycles::violations(&sources)?);
     findings.extend(compat::rows_without_a_test(&sources)?);
-    findings.extend(architecture_length()?);
+    findings.extend(check_architecture_length()?);
     for finding in &findings {
         eprintln!("tidy: {finding}");
     }
@@ -48,7 +48,7 @@ pub(crate) fn run() -> Result<()> {
     Ok(())
 }
 
-fn file_findings(source: &Source, findings: &mut Vec<String>) {
+fn check_file(source: &Source, findings: &mut Vec<String>) {
     let lines = source.text.lines().count();
     if lines > FILE_LINES_MAX && !LONG_FILES.contains(&source.path.as_str()) {
         findings.push(format!(
@@ -78,7 +78,7 @@ fn file_findings(source: &Source, findings: &mut Vec<String>) {
     if stem
         .rsplit('/')
         .next()
-        .is_some_and(|name| NAMELESS_MODULES.contains(&name))
+        .is_some_and(|name| GENERIC_MODULE_NAMES.contains(&name))
     {
         findings.push(format!(
             "{}: a module needs a name that says what is inside",
@@ -87,7 +87,7 @@ fn file_findings(source: &Source, findings: &mut Vec<String>) {
     }
 }
 
-fn architecture_length() -> Result<Option<String>> {
+fn check_architecture_length() -> Result<Option<String>> {
     const LINES_MAX: usize = 400;
     let text = std::fs::read_to_string(crate::root().join("ARCHITECTURE.md")).unwrap_or_default();
     let lines = text.lines().count();
