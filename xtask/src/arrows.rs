@@ -1,7 +1,6 @@
-//! Which crate may use which: the arrows go downwards only.
+//! Checks the dependencies between crates against an allowlist.
 //!
-//! A new arrow is a decision: it is made here, in a commit of its own, together with
-//! ARCHITECTURE.md.
+//! Add a new dependency here and to ARCHITECTURE.md, in a separate commit.
 
 use std::process::Command;
 
@@ -10,7 +9,7 @@ use serde_json::Value;
 
 use crate::root;
 
-/// For each crate of ours the crates of ours that it may use.
+/// The workspace crates that each crate may depend on.
 const ALLOWED: &[(&str, &[&str])] = &[
     ("kvorum-proto", &[]),
     ("kvorum-storage", &["kvorum-proto"]),
@@ -196,7 +195,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("xtask", &[]),
 ];
 
-/// Crates from outside that a pure crate may use; everything else needs a decision here.
+/// The external crates that each pure crate may depend on.
 const ALLOWED_EXTERNAL: &[(&str, &[&str])] = &[
     ("kvorum-proto", &["bytes", "prost"]),
     (
@@ -239,7 +238,7 @@ const ALLOWED_EXTERNAL: &[(&str, &[&str])] = &[
             "serde",
             "serde_json",
             "sha1",
-            // The raft crate logs through it, and through nothing else.
+            // The only logging interface that the raft crate supports.
             "slog",
             "thiserror",
             "tracing",
@@ -247,7 +246,7 @@ const ALLOWED_EXTERNAL: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// The arrows that break the tables, one line each.
+/// Returns one message per forbidden dependency.
 pub(crate) fn violations() -> Result<Vec<String>> {
     let output = Command::new(env!("CARGO"))
         .args(["metadata", "--format-version=1", "--no-deps"])
@@ -264,7 +263,7 @@ pub(crate) fn violations() -> Result<Vec<String>> {
         let name = package["name"].as_str().context("package without a name")?;
         let Some((_, internal)) = ALLOWED.iter().find(|(known, _)| *known == name) else {
             lines.push(format!(
-                "{name}: not in the table of arrows (xtask/src/arrows.rs)"
+                "{name}: missing from the dependency allowlist (xtask/src/arrows.rs)"
             ));
             continue;
         };
@@ -273,7 +272,7 @@ pub(crate) fn violations() -> Result<Vec<String>> {
             .find(|(known, _)| *known == name)
             .map(|(_, list)| list);
         for dependency in package["dependencies"].as_array().into_iter().flatten() {
-            // What only tests use does not end up in the product.
+            // Dev-dependencies are not part of the product.
             if dependency["kind"].as_str() == Some("dev") {
                 continue;
             }
@@ -282,7 +281,9 @@ pub(crate) fn violations() -> Result<Vec<String>> {
                 .context("dependency without a name")?;
             let is_internal = ALLOWED.iter().any(|(known, _)| *known == target);
             if is_internal && !internal.contains(&target) {
-                lines.push(format!("{name} -> {target}: this arrow is not allowed"));
+                lines.push(format!(
+                    "{name} -> {target}: this dependency is not allowed"
+                ));
             }
             if !is_internal && external.is_some_and(|list| !list.contains(&target)) {
                 lines.push(format!(

@@ -1,7 +1,6 @@
-//! Modules of a crate that import each other in a circle.
+//! Detects import cycles between the top-level modules of a crate.
 //!
-//! Where two modules need each other, neither can be read or changed alone. Only modules at the top of a crate are looked
-//! at: what happens within one of them is its own affair. Tests may import anything.
+//! Modules in a cycle cannot be read or changed independently. Submodules and tests are exempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +12,7 @@ use crate::source::Source;
 /// The modules that a module imports, by name.
 type Imports = BTreeMap<String, BTreeSet<String>>;
 
-/// The circles of all crates.
+/// Returns one message per import cycle.
 pub(crate) fn violations(sources: &[Source]) -> Result<Vec<String>> {
     let mut crates: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
     for source in sources {
@@ -27,13 +26,13 @@ pub(crate) fn violations(sources: &[Source]) -> Result<Vec<String>> {
         let imports = imports(&files).with_context(|| format!("in {directory}"))?;
         found.extend(cycles(&imports).iter().map(|cycle| {
             let modules = cycle.join(", ");
-            format!("{directory}: the modules {modules} import each other in a circle")
+            format!("{directory}: the modules {modules} form an import cycle")
         }));
     }
     Ok(found)
 }
 
-/// What each top-level module of a crate imports from the others. Files are named by their place below `src`.
+/// Builds the import graph of a crate's top-level modules. File names are relative to `src`.
 fn imports(files: &[(&str, &str)]) -> Result<Imports> {
     let module_files: Vec<(Vec<&str>, &str)> = files
         .iter()
@@ -82,7 +81,7 @@ fn imports(files: &[(&str, &str)]) -> Result<Imports> {
     Ok(imports)
 }
 
-/// The modules around a file and its own: `peer/link.rs` is `[peer, link]`, `lib.rs` is the root.
+/// Maps `peer/link.rs` to `[peer, link]`, and `lib.rs` to the empty path.
 fn module_path(file: &str) -> Vec<&str> {
     let mut module_path: Vec<&str> = file.trim_end_matches(".rs").split('/').collect();
     if matches!(module_path.last(), Some(&"mod" | &"lib" | &"main")) {
@@ -103,7 +102,7 @@ fn top_level_name<'a>(module_path: &[&str], path: &'a [String]) -> Option<&'a st
     .map(String::as_str)
 }
 
-/// All paths that a file names, but for those of its tests.
+/// Returns all paths that a file mentions outside its tests.
 fn paths(text: &str) -> Result<Vec<Vec<String>>> {
     let mut paths = Paths::default();
     paths.visit_file(&syn::parse_file(text)?);
@@ -154,7 +153,7 @@ impl<'ast> Visit<'ast> for Paths {
     }
 }
 
-/// Groups of modules of which each reaches each other one.
+/// Returns the strongly connected components with more than one module.
 fn cycles(imports: &Imports) -> Vec<Vec<String>> {
     let reach: Imports = imports
         .keys()
@@ -242,7 +241,7 @@ mod tests {
         let found = |sources: &[Source]| violations(sources).expect("valid code");
         assert_eq!(
             found(&[there(), back("use super::a::A;")]),
-            ["crates/x: the modules a, b import each other in a circle"]
+            ["crates/x: the modules a, b form an import cycle"]
         );
         assert!(found(&[there(), back("struct B;")]).is_empty());
     }

@@ -30,7 +30,7 @@ pub(crate) fn run() -> Result<()> {
             .args(source_paths(".go")?),
     )?;
     ensure!(unformatted.is_empty(), "run gofmt -w on:\n{unformatted}");
-    // The options of the build, so that its compiled packages are reused.
+    // Same options as the build, to reuse its cache.
     run_linter(
         Command::new(go)
             .current_dir(root().join("crates/e2e/clients/go"))

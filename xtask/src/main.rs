@@ -1,6 +1,6 @@
-//! `cargo xtask`: what developers and the continuous integration run.
+//! `cargo xtask`: code generation, checks and test runs, for developers and CI.
 
-// A command line tool speaks on its standard output.
+// This is a command line tool.
 #![allow(clippy::print_stdout)]
 
 mod arrows;
@@ -22,22 +22,22 @@ use std::process::ExitCode;
 
 const USAGE: &str = "usage: cargo xtask COMMAND
 
-  codegen [--check]   generate code and OpenAPI files from proto/*.proto, or check that they are fresh
-  dashboard           lint and type-check the dashboard, and check that its built files are fresh and small
-  tidy                arrows between crates, file sizes, left-over markers, COMPAT.md rows
-  lint                ruff and mypy on the Python code, gofmt and go vet on the Go code
-  peers               fetch and build what the end-to-end tests run against, into target/peers
+  codegen [--check]   generate code and OpenAPI files from proto/*.proto, or check that they are up to date
+  dashboard           lint and type-check the dashboard, and check that its built files are up to date and small
+  tidy                check crate dependencies, file sizes, leftover markers and COMPAT.md rows
+  lint                run ruff and mypy on the Python code, gofmt and go vet on the Go code
+  peers               fetch and build the third-party programs for the end-to-end tests into target/peers
   sim [--seeds N,A..B,...] [--seconds N] [--mix quiet|rough|hostile] [--members N] [--find N] [--pairs] [--verbose]
-                      simulated clusters from seeds; --verbose shows the event log of each run
+                      simulate one cluster per seed; --verbose shows the event log of each run
   sim --minutes N [--jobs N] [--from SEED] ...
-                      new seeds for so long, two simulators side by side unless told
+                      run new seeds for N minutes (default: 2 parallel jobs)
   sim --replay SEED [--around LINE] [--steps] ...
-                      the story of a seed, around a line or around what went wrong
+                      print a seed's event log around its failure, or around LINE
   sim --shrink SEED ...
-                      the same failure with less time, fewer clients and fewer faults
+                      reproduce a failure with a shorter run, fewer clients and fewer faults
   sim --planted [WORDS]
-                      whether the simulator finds bugs planted in a copy of the pure crates
-  test [STAGE ...]    everything the continuous integration runs, or only the stages named";
+                      check that the simulator detects bugs planted in a copy of the pure crates
+  test [STAGE ...]    run all CI stages, or only the given ones";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -69,6 +69,6 @@ fn main() -> ExitCode {
 pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()
-        .expect("xtask lies below the root")
+        .expect("xtask is in the workspace root")
         .to_owned()
 }

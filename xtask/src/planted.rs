@@ -1,9 +1,8 @@
-//! Planted bugs: the proof that the simulator can find what it looks for.
+//! Mutation testing for the simulator: plants known bugs and checks that it detects them.
 //!
-//! Each bug is a small change to a copy of the pure crates below `target/planted`; production code has no switches. The
-//! copy has them all and is built once: every change asks whether it is the bug of this run, and a run has one at most.
-//! Then seeds run until two of them fail by a checker; a panic alone is not enough. A bug that is not found so, or a place
-//! that is no longer there to be changed, is a failure, and so is a copy that fails without a bug.
+//! All bugs are patched into one copy of the pure crates in `target/planted`, which is built once. An environment variable
+//! enables at most one bug per run. A bug counts as detected when a checker fails on two seeds; panics do not count.
+//! The command fails if a bug goes undetected, a patch no longer applies, or the copy fails with all bugs disabled.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,19 +16,19 @@ use crate::root;
 
 mod bugs;
 
-/// Seeds that a bug may take to be found twice.
+/// Each bug must be detected twice within this many seeds.
 const SEEDS_MAX: u64 = 300;
-/// Seeds that must hold without a bug.
+/// Number of seeds that must pass with all bugs disabled.
 const BASELINE_SEEDS: u64 = 5;
-/// Bugs that are looked for at the same time, one per core of the machines that tests run on.
+/// One job per core of a CI machine.
 const PARALLEL_JOBS: usize = 2;
-/// What the simulator calls a panic.
+/// The property that the simulator reports as violated after a panic.
 const PANIC: &str = "no machine panics";
-/// The crates that the simulator is made of.
+/// The simulator and its dependencies.
 const CRATES: &[&str] = &["proto", "storage", "mvcc", "member", "sim"];
-/// Says which bug a run has, by the variable that the runs of the copy are started with.
+/// Code added to the copy to select a bug through `PLANTED`.
 const SWITCH: &str = r#"
-/// Whether this run has the bug of this number.
+/// Whether the given bug is enabled.
 #[must_use]
 pub fn planted(bug: u32) -> bool {
     static BUG: std::sync::OnceLock<u32> = std::sync::OnceLock::new();
@@ -38,22 +37,21 @@ pub fn planted(bug: u32) -> bool {
 }
 "#;
 
-/// Contents by their place in the tree.
+/// File contents by relative path.
 type Files = BTreeMap<PathBuf, Vec<u8>>;
 
-/// A small change that makes the product wrong.
+/// A patch that introduces a bug.
 struct Bug {
     name: &'static str,
-    /// Below `crates`.
+    /// Relative to `crates`.
     file: &'static str,
-    /// The drill that makes its situation. Seeds with that one have it five times as often as those of a test run, which
-    /// draw among all drills.
+    /// The drill that triggers the bug. Selecting it makes detection about five times as likely as with random drills.
     drill: Option<&'static str>,
-    /// What stands there once, and what is put in its place.
+    /// The original code, which must occur exactly once, and its replacement.
     change: (&'static str, &'static str),
 }
 
-/// Looks for each bug whose name holds `name` and prints a row of the table in `docs/testing.md` for it.
+/// Tests each bug whose name contains `name`, and prints the results as a Markdown table.
 pub(crate) fn run(name: &str) -> Result<()> {
     let tree = root().join("target/planted/tree");
     let mut files = read_sources()?;
@@ -63,8 +61,11 @@ pub(crate) fn run(name: &str) -> Result<()> {
     sync_tree(&files, &tree)?;
     build_simulator(&tree)?;
     let baseline = failing_seeds(0, BASELINE_SEEDS, None)?;
-    ensure!(baseline.is_empty(), "fails without a bug: {baseline:?}");
-    println!("| bug | seeds until found | and again | found by |");
+    ensure!(
+        baseline.is_empty(),
+        "simulation fails with all bugs disabled: {baseline:?}"
+    );
+    println!("| bug | seeds to first detection | to second detection | violated property |");
     println!("|---|---|---|---|");
     let selected = (1..).zip(bugs::BUGS);
     let selected: Vec<_> = selected
@@ -84,11 +85,11 @@ pub(crate) fn run(name: &str) -> Result<()> {
             missed += usize::from(!is_found);
         }
     }
-    ensure!(missed == 0, "{missed} planted bugs were not found");
+    ensure!(missed == 0, "{missed} planted bugs went undetected");
     Ok(())
 }
 
-/// The row of a bug in the table, and whether it was found as it must be.
+/// Returns the bug's table row and whether it was detected.
 fn detect_bug(bug: &Bug, number: u32) -> Result<(String, bool)> {
     let found = failing_seeds(number, SEEDS_MAX, bug.drill)?;
     let checker_failures: Vec<_> = found
@@ -109,13 +110,16 @@ fn detect_bug(bug: &Bug, number: u32) -> Result<(String, bool)> {
             )
         }
         _ => {
-            let row = format!("| {} | not twice within {SEEDS_MAX}: {found:?} |", bug.name);
+            let row = format!(
+                "| {} | not detected twice in {SEEDS_MAX} seeds: {found:?} |",
+                bug.name
+            );
             (row, false)
         }
     })
 }
 
-/// The pure crates and what they are built with, by their place below the root.
+/// Reads the pure crates and the workspace files, and adds [`SWITCH`].
 fn read_sources() -> Result<Files> {
     let mut files = Files::new();
     for name in CRATES {
@@ -132,7 +136,7 @@ fn read_sources() -> Result<Files> {
     replace_once(&mut files, Path::new("Cargo.toml"), members)?;
     let switched = files.get_mut(Path::new("crates/proto/src/lib.rs"));
     switched
-        .context("the crate with the switch")?
+        .context("crates/proto/src/lib.rs is missing")?
         .extend_from_slice(SWITCH.as_bytes());
     Ok(files)
 }
@@ -159,22 +163,22 @@ fn plant_bug(files: &mut Files, bug: &Bug, number: u32) -> Result<()> {
     replace_once(files, &path, (bug.change.0, &broken)).context(bug.name)
 }
 
-/// Replaces a text that stands in a file once.
+/// Replaces a string that must occur exactly once.
 fn replace_once(files: &mut Files, file: &Path, (from, to): (&str, &str)) -> Result<()> {
     let bytes = files.get_mut(file);
-    let bytes = bytes.with_context(|| format!("{} is not there", file.display()))?;
+    let bytes = bytes.with_context(|| format!("{} does not exist", file.display()))?;
     let text = String::from_utf8(std::mem::take(bytes))?;
     let matches = text.matches(from).count();
     ensure!(
         matches == 1,
-        "{matches} places for a change in {}",
+        "patch matches {matches} times in {}, expected once",
         file.display()
     );
     *bytes = text.replace(from, to).into();
     Ok(())
 }
 
-/// Makes a tree hold these files and no others; what is as it was is not touched, so that it is not built again.
+/// Makes `tree` contain exactly `files`. Leaves unchanged files untouched to avoid rebuilds.
 fn sync_tree(files: &Files, tree: &Path) -> Result<()> {
     remove_stale_files(tree, tree, files)?;
     for (relative, bytes) in files {
@@ -182,7 +186,7 @@ fn sync_tree(files: &Files, tree: &Path) -> Result<()> {
         if fs::read(&path).is_ok_and(|existing| existing == *bytes) {
             continue;
         }
-        let parent = path.parent().context("a file lies in a directory")?;
+        let parent = path.parent().context("path has no parent")?;
         fs::create_dir_all(parent)?;
         fs::write(&path, bytes).with_context(|| format!("write {}", path.display()))?;
     }
@@ -225,7 +229,7 @@ fn target_directory() -> PathBuf {
     root().join("target/planted/build")
 }
 
-/// The seeds that fail, counted from 1, each with the property that it broke first; two by a checker are enough.
+/// Returns the failing seeds (counted from 1) with the first property each violated. Stops after two checker failures.
 fn failing_seeds(bug: u32, seeds: u64, drill: Option<&str>) -> Result<Vec<(u64, String)>> {
     let output = Command::new(target_directory().join("debug/sim"))
         .args(["--find", "2", "--seeds", &format!("0..{seeds}")])
@@ -242,12 +246,15 @@ fn failing_seeds(bug: u32, seeds: u64, drill: Option<&str>) -> Result<Vec<(u64, 
         else {
             continue;
         };
-        let seed = seed.parse::<u64>().context("a seed is a number")? + 1;
+        let seed = seed
+            .parse::<u64>()
+            .context("invalid seed in simulator output")?
+            + 1;
         let property = message
             .split_once(": ")
             .map_or(message, |(property, _)| property);
         match found.last_mut() {
-            // Whatever else is wrong with a run that panics says more than the panic.
+            // A checker failure is more informative than a panic.
             Some((last, violated)) if *last == seed => {
                 if violated == PANIC {
                     property.clone_into(violated);

@@ -1,7 +1,6 @@
-//! Everything is built once, and the test programs are then run as cargo would run them.
+//! Builds the workspace once and locates its executables, so that tests can run without cargo.
 //!
-//! `cargo test --package` resolves features anew for each choice of packages and builds most of the workspace again;
-//! one build of the whole workspace takes a quarter of the time of four builds of its parts.
+//! `cargo test --package` resolves features per package selection and rebuilds most of the workspace each time.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -11,17 +10,16 @@ use serde_json::Value;
 
 use crate::root;
 
-/// What one build of the workspace left behind.
+/// The executables produced by a workspace build.
 pub(crate) struct Programs {
-    /// In the order of their packages.
+    /// Sorted by package.
     pub(crate) tests: Vec<TestProgram>,
     binaries: Vec<(String, PathBuf)>,
 }
 
-/// The test functions of one target.
+/// The test executable of one cargo target.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TestProgram {
-    /// Name of the package.
     pub(crate) package: String,
     /// Name of the library, the binary or the file below `tests`.
     pub(crate) target: String,
@@ -30,7 +28,7 @@ pub(crate) struct TestProgram {
 }
 
 impl TestProgram {
-    /// The program, started where cargo would start it.
+    /// Returns a command with the working directory that `cargo test` would use.
     pub(crate) fn command(&self) -> Command {
         let mut command = Command::new(&self.path);
         command
@@ -44,7 +42,7 @@ impl Programs {
     /// Builds every target of the workspace.
     ///
     /// # Errors
-    /// When something does not build; the compiler has said what.
+    /// The build fails. Compiler diagnostics go to stderr.
     pub(crate) fn build() -> Result<Self> {
         let output = Command::new(env!("CARGO"))
             .args(["build", "--workspace", "--all-targets", "--quiet"])
@@ -78,7 +76,7 @@ impl Programs {
         let target = json_string(&message["target"]["name"])?;
         if message["profile"]["test"] == true {
             let manifest = PathBuf::from(json_string(&message["manifest_path"])?);
-            let directory = manifest.parent().context("a manifest lies in a folder")?;
+            let directory = manifest.parent().context("manifest path has no parent")?;
             self.tests.push(TestProgram {
                 package: package_name(&json_string(&message["package_id"])?),
                 target,
@@ -102,11 +100,11 @@ impl Programs {
 fn json_string(value: &Value) -> Result<String> {
     Ok(value
         .as_str()
-        .with_context(|| format!("a text, not {value}"))?
+        .with_context(|| format!("expected a string, got {value}"))?
         .to_owned())
 }
 
-/// The name in `path+file:///src/crates/member#kvorum-member@0.1.0` or `path+file:///src/xtask#0.1.0`.
+/// Extracts the package name from `path+file:///src/crates/member#kvorum-member@0.1.0` or `path+file:///src/xtask#0.1.0`.
 fn package_name(id: &str) -> String {
     let (path, fragment) = id.rsplit_once('#').unwrap_or(("", id));
     match fragment.split_once('@') {

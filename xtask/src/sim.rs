@@ -1,4 +1,4 @@
-//! `cargo xtask sim`: many seeds, one seed with its story, or the planted bugs.
+//! `cargo xtask sim`: builds and runs the simulator.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader};
@@ -9,16 +9,15 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::{planted, root};
 
-/// Simulators that run side by side unless told: one per core of the machines that tests run on.
+/// One job per core of a CI machine.
 const DEFAULT_JOBS: u64 = 2;
-/// Seeds that one simulator runs before it is asked whether there is time left.
+/// The time limit is checked between batches.
 const SEEDS_PER_BATCH: u64 = 20;
-/// What stands between a fault and the kind of use that it met, in the simulator's words, and between a fault and those that
-/// it never met.
+/// Separators in the simulator's output: `FAULT / WORKLOAD` and `never FAULT during WORKLOADS`.
 const PAIR_SEPARATOR: &str = " / ";
 const DURING: &str = " during ";
 
-/// Passes the words on to the simulator, lets it run for a while, or plants bugs.
+/// Handles `--planted` and `--minutes`, and forwards all other arguments to the simulator.
 pub(crate) fn run(arguments: &[&str]) -> Result<()> {
     if let ["--planted", name @ ..] = arguments {
         return planted::run(&name.join(" "));
@@ -27,7 +26,7 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
     if let Some(minutes) = take_numeric_option(&mut arguments, "--minutes")? {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let now = now.context("the clock is before 1970")?.as_secs();
-        // No two runs are alike unless they are asked to be.
+        // By default, every run uses new seeds.
         let from = take_numeric_option(&mut arguments, "--from")?.unwrap_or(now * 1_000);
         let jobs = take_numeric_option(&mut arguments, "--jobs")?
             .unwrap_or(DEFAULT_JOBS)
@@ -36,11 +35,11 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
     }
     build_simulator()?;
     let failed = read_results(spawn_simulator(&arguments)?, |line| println!("{line}"))?;
-    ensure!(failed == 0, "the simulator found something");
+    ensure!(failed == 0, "{failed} seeds failed");
     Ok(())
 }
 
-/// Takes an option with a number out of the words.
+/// Removes a numeric option from `arguments` and returns its value.
 fn take_numeric_option(arguments: &mut Vec<&str>, option: &str) -> Result<Option<u64>> {
     let Some(index) = arguments.iter().position(|argument| *argument == option) else {
         return Ok(None);
@@ -48,12 +47,12 @@ fn take_numeric_option(arguments: &mut Vec<&str>, option: &str) -> Result<Option
     let number = arguments
         .get(index + 1)
         .and_then(|argument| argument.parse().ok());
-    let number = number.with_context(|| format!("{option} wants a number"))?;
+    let number = number.with_context(|| format!("{option} requires a number"))?;
     arguments.drain(index..index + 2);
     Ok(Some(number))
 }
 
-/// New seeds until the time is over. Each failing one is named when it is found; what happened is told in the end.
+/// Runs new seeds until the time is up. Prints failures immediately and coverage at the end.
 fn run_for(duration: Duration, first: u64, jobs: u64, arguments: &[&str]) -> Result<()> {
     build_simulator()?;
     let started = Instant::now();
@@ -73,27 +72,30 @@ fn run_for(duration: Duration, first: u64, jobs: u64, arguments: &[&str]) -> Res
         }
         let minutes = started.elapsed().as_secs() / 60;
         println!(
-            "{} seeds from {first} on, {failed} failed, {minutes} minutes",
+            "{} seeds starting at {first}, {failed} failed, {minutes} minutes",
             next - first
         );
     }
     coverage.print();
-    println!("{} seeds from {first} on, {failed} failed", next - first);
-    ensure!(failed == 0, "the simulator found something");
+    println!(
+        "{} seeds starting at {first}, {failed} failed",
+        next - first
+    );
+    ensure!(failed == 0, "{failed} seeds failed");
     Ok(())
 }
 
-/// What several simulators have counted.
+/// Statistics merged from several simulator runs.
 #[derive(Default)]
 struct Coverage {
     counts: BTreeMap<String, u64>,
-    /// The faults, each with the kinds of use that it never met; nobody has counted yet when there is none.
+    /// For each fault, the workloads it never overlapped with. `None` until the first run finishes.
     uncovered: Option<BTreeMap<String, BTreeSet<String>>>,
     uncovered_in_run: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl Coverage {
-    /// Takes a line of a simulator.
+    /// Parses one line of simulator output.
     fn parse_line(&mut self, line: &str) {
         let line = line.trim_start();
         if let Some((fault, workloads)) = line
@@ -111,7 +113,7 @@ impl Coverage {
         }
     }
 
-    /// One simulator has told everything: what it has met is met.
+    /// Merges a finished run: a pair stays uncovered only if this run missed it too.
     fn finish_run(&mut self) {
         let mut here = std::mem::take(&mut self.uncovered_in_run);
         self.uncovered = Some(match self.uncovered.take() {
@@ -136,7 +138,7 @@ impl Coverage {
                 println!("{times:>12} {event}");
             }
         }
-        println!("{:>12} pairs of a fault and a kind of use", pairs.len());
+        println!("{:>12} pairs of a fault and a workload", pairs.len());
         for (fault, workloads) in self.uncovered.iter().flatten() {
             let workloads: Vec<&str> = workloads.iter().map(String::as_str).collect();
             println!("       never {fault}{DURING}{}", workloads.join(", "));
@@ -144,7 +146,7 @@ impl Coverage {
     }
 }
 
-/// Optimized: the seeds take a third of the time.
+/// Uses the release profile, which runs three times as fast.
 fn build_simulator() -> Result<()> {
     let status = Command::new(env!("CARGO"))
         .args(["build", "--quiet", "--release", "--package=kvorum-sim"])
@@ -163,11 +165,11 @@ fn spawn_simulator(arguments: &[&str]) -> Result<Child> {
         .context("start the simulator")
 }
 
-/// Hands on what the simulator says, and prints failing seeds with the commit; returns how many seeds failed.
+/// Prints failing seeds with the commit and passes other lines to `on_line`. Returns the number of failed seeds.
 fn read_results(mut child: Child, mut on_line: impl FnMut(&str)) -> Result<u64> {
     let commit = commit();
     let mut failed = BTreeSet::new();
-    let output = child.stdout.take().context("the simulator speaks")?;
+    let output = child.stdout.take().context("simulator has no stdout")?;
     for line in BufReader::new(output).lines() {
         let line = line?;
         match line
@@ -183,7 +185,7 @@ fn read_results(mut child: Child, mut on_line: impl FnMut(&str)) -> Result<u64> 
     }
     let status = child.wait()?;
     if !status.success() && failed.is_empty() {
-        bail!("the simulator ended with {status}");
+        bail!("the simulator exited with {status}");
     }
     Ok(failed.len() as u64)
 }
@@ -210,7 +212,7 @@ mod tests {
             "           3 kills",
             "           2 deaths during a copy",
             "           2 kills / locks",
-            "           2 pairs of a fault and a kind of use",
+            "           2 pairs of a fault and a workload",
             "       never deaths during a copy during locks, sets",
             "       never kills during sets",
             "20 seeds, 0 failed",
@@ -225,7 +227,7 @@ mod tests {
             (coverage.counts["kills"], coverage.counts["kills / locks"]),
             (7, 2)
         );
-        let uncovered = coverage.uncovered.expect("two have told everything");
+        let uncovered = coverage.uncovered.expect("two runs finished");
         let left: Vec<_> = uncovered.iter().collect();
         let locks = BTreeSet::from(["locks".to_owned()]);
         assert_eq!(left, [(&"deaths during a copy".to_owned(), &locks)]);

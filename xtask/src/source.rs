@@ -1,4 +1,4 @@
-//! The files of the project, as git knows them.
+//! Lists and reads the project's files.
 
 use std::fs;
 use std::process::Command;
@@ -9,13 +9,12 @@ use crate::root;
 
 /// One file of the project.
 pub(crate) struct Source {
-    /// Path below the root.
+    /// Relative to the workspace root.
     pub(crate) path: String,
-    /// The whole text.
     pub(crate) text: String,
 }
 
-/// Every tracked or new, not ignored text file whose name ends in `suffix`.
+/// Reads all text files that end in `suffix` and are not ignored by git.
 pub(crate) fn files(suffix: &str) -> Result<Vec<Source>> {
     let listing = Command::new("git")
         .args(["ls-files", "--cached", "--others", "--exclude-standard"])
@@ -28,7 +27,7 @@ pub(crate) fn files(suffix: &str) -> Result<Vec<Source>> {
         .lines()
         .filter(|path| path.ends_with(suffix))
     {
-        // A file that is deleted but still in the index has no text.
+        // The index may still list a deleted file.
         if let Ok(text) = fs::read_to_string(root().join(path)) {
             sources.push(Source {
                 path: path.to_owned(),

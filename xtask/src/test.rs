@@ -1,9 +1,8 @@
-//! `cargo xtask test`: every check, in the order in which a mistake is cheapest to find.
+//! `cargo xtask test`: runs all checks and tests, cheapest first.
 //!
-//! The last line is `N passed, N failed`: a test function counts as one, and so does a stage that
-//! has no test functions. Before it stands what failed, with the first words of why, since the output
-//! is long. What could not run is printed with its reason; where `CI=true`, a skip that `skips.toml`
-//! does not list is a failure.
+//! The output ends with the skipped tests, a summary of each failure, and `N passed, N failed`. Each
+//! test function counts as one, and so does a stage without test functions. With `CI=true`, a skip
+//! that `skips.toml` does not list is a failure.
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -18,13 +17,13 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use crate::programs::{Programs, TestProgram};
 use crate::{compat, root};
 
-/// What tests write when a program they need is missing: one line `NAME: REASON` each.
+/// Skipped tests append a line `NAME: REASON` to this file.
 const SKIP_LOG: &str = "target/skips.log";
 
-/// A program that takes longer hangs: it is ended and has failed, so that the others still run.
+/// A program that runs longer is killed and counted as failed.
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
-/// Between two looks whether a program has ended.
+/// How often to check whether a program has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 struct Stage {
@@ -33,14 +32,14 @@ struct Stage {
 }
 
 enum Action {
-    /// A command of cargo: the words after `cargo`, and variables.
+    /// Runs cargo with these arguments and environment variables.
     Cargo(
         &'static [&'static str],
         &'static [(&'static str, &'static str)],
     ),
-    /// Building every program of the workspace.
+    /// Builds all targets of the workspace.
     Build,
-    /// The test programs of some packages, with arguments.
+    /// Runs the matching test programs with these arguments.
     Tests(fn(&str) -> bool, &'static [&'static str]),
 }
 
@@ -122,17 +121,17 @@ struct Tally {
     passed: usize,
     failed: usize,
     ran: BTreeSet<String>,
-    /// What failed and why.
+    /// One summary per failure.
     failures: Vec<String>,
 }
 
-/// Lines of a failed test's output that are told again at the end.
+/// How many lines of a failed test's output the final summary repeats.
 const SUMMARY_LINES: usize = 4;
 
-/// The outputs of failed tests, which stand at the end of their program's.
+/// Collects the output of failed tests from libtest's report.
 #[derive(Default)]
 struct FailedTests {
-    /// A test with the first lines of what it wrote.
+    /// Test names with their first lines of output.
     found: Vec<(String, Vec<String>)>,
     in_test_output: bool,
 }
@@ -164,14 +163,17 @@ impl FailedTests {
     }
 }
 
-/// Runs the stages named, or all of them.
+/// Runs the given stages, or all if `only` is empty.
 pub(crate) fn run(only: &[&str]) -> Result<()> {
     if let Some(unknown) = only
         .iter()
         .find(|name| STAGES.iter().all(|s| s.name != **name))
     {
         let known: Vec<&str> = STAGES.iter().map(|stage| stage.name).collect();
-        bail!("no stage {unknown}; there are {}", known.join(", "));
+        bail!(
+            "unknown stage {unknown}; expected one of {}",
+            known.join(", ")
+        );
     }
     let _ = std::fs::remove_file(root().join(SKIP_LOG));
     let mut tally = Tally::default();
@@ -246,7 +248,7 @@ fn run_stage(stage: &Stage, built: &OnceCell<Programs>, tally: &mut Tally) -> Re
     }
 }
 
-/// Runs one program, passing its output on while counting test functions in it. Says whether it succeeded without any.
+/// Runs a program, forwards its output and counts its test results. Returns `true` if it succeeded and contained no tests.
 fn run_program(name: &str, mut command: Command, tally: &mut Tally) -> Result<bool> {
     let mut child = command
         .stdin(Stdio::null())
@@ -282,7 +284,7 @@ fn run_program(name: &str, mut command: Command, tally: &mut Tally) -> Result<bo
         timed_out,
     } = watchdog
         .join()
-        .map_err(|_| anyhow!("lost {name}"))?
+        .map_err(|_| anyhow!("the watchdog thread for {name} panicked"))?
         .with_context(|| format!("wait for {name}"))?;
     tally.passed += functions;
     tally.failed += failures;
@@ -298,9 +300,9 @@ fn run_program(name: &str, mut command: Command, tally: &mut Tally) -> Result<bo
         let limit = PROGRAM_TIMEOUT.as_secs();
         tally
             .failures
-            .push(format!("{name} took longer than {limit} s and was ended"));
+            .push(format!("{name} timed out after {limit} s"));
     } else if !succeeded && tally.failures.len() == summaries {
-        // It ended before it could say why.
+        // The program died before it printed a failure report.
         tally.failures.push(name.to_owned());
     }
     Ok(succeeded && functions == 0)
@@ -311,8 +313,8 @@ struct ProgramExit {
     timed_out: bool,
 }
 
-/// Waits for a program, and ends it when it is late. What it started and left running is ended with it: it holds the
-/// output open, and nobody would see that the program is over.
+/// Waits for a program and kills it on timeout. Always kills its process group afterwards, because leftover children
+/// would keep the output pipe open.
 fn wait_with_timeout(child: &mut Child) -> io::Result<ProgramExit> {
     let started = Instant::now();
     let kill_group = |group: u32| {
@@ -340,7 +342,7 @@ fn wait_with_timeout(child: &mut Child) -> io::Result<ProgramExit> {
     })
 }
 
-/// Prints what was skipped; counts it as failed where the continuous integration does not expect it.
+/// Prints the skipped tests and returns their number. In CI, unlisted skips count as failures.
 fn report_skips(tally: &mut Tally) -> Result<usize> {
     let log = std::fs::read_to_string(root().join(SKIP_LOG)).unwrap_or_default();
     let allowed = std::fs::read_to_string(root().join("skips.toml")).unwrap_or_default();
@@ -392,14 +394,14 @@ mod tests {
         let script = format!("printf '%s\\n' '{}'; exit 101", output.join("' '"));
         program.args(["-c", &script]);
         let mut tally = Tally::default();
-        run_program("a shell", program, &mut tally).expect("it starts");
+        run_program("a shell", program, &mut tally).expect("sh starts");
         let summaries = "a shell: two\n    thread two panicked at x.rs:1:1:\n    2, not 1";
         assert_eq!((tally.passed, tally.failed), (1, 1));
         assert_eq!(tally.failures, [summaries]);
         let mut program = Command::new("sh");
         program.args(["-c", "echo 'test two ... FAILED'; kill -ABRT $$"]);
         let mut tally = Tally::default();
-        run_program("a shell", program, &mut tally).expect("it starts");
+        run_program("a shell", program, &mut tally).expect("sh starts");
         assert_eq!(
             (tally.failed, tally.failures),
             (1, vec!["a shell".to_owned()])
@@ -411,7 +413,7 @@ mod tests {
         let mut program = Command::new("sh");
         program.args(["-c", "sleep 1000 & echo 'test a::b ... ok'"]);
         let mut tally = Tally::default();
-        run_program("a shell", program, &mut tally).expect("it starts");
+        run_program("a shell", program, &mut tally).expect("sh starts");
         assert_eq!((tally.passed, tally.failed), (1, 0));
     }
 }

@@ -1,17 +1,17 @@
-//! Rules of STYLE.md that a machine can see.
+//! `cargo xtask tidy`: enforces the rules of STYLE.md that can be checked automatically.
 
 use anyhow::{Result, bail};
 
 use crate::source::{self, Source};
 use crate::{arrows, codegen, compat, cycles};
 
-/// Lines of a source file, tests included; past this it is split or named in [`LONG_FILES`].
+/// Maximum length of a source file, including tests. [`LONG_FILES`] lists the exceptions.
 const FILE_LINES_MAX: usize = 1_000;
 
-/// Files over the limit, each with its reason: flat tables and generated code.
+/// Flat tables and generated code that may exceed the limit.
 const LONG_FILES: &[&str] = &["crates/proto/src/generated/etcdserverpb.rs"];
 
-/// Words that mark unfinished work. Written in two parts, so that this file passes its own rule.
+/// Markers of unfinished work, split in two so that this file passes the check.
 const MARKERS: &[&str] = &[
     concat!("todo", "!("),
     concat!("unimplemented", "!("),
@@ -21,14 +21,14 @@ const MARKERS: &[&str] = &[
     concat!("FIX", "ME"),
 ];
 
-/// What lets `unsafe` in, and the one file that may say it.
+/// The attribute that permits `unsafe`, and the only file that may use it.
 const UNSAFE_ALLOWED: &str = concat!("allow(unsafe", "_code)");
 const UNSAFE_FILE: &str = "crates/storage/src/vfs/map.rs";
 
-/// Names that say nothing about what lies inside.
+/// Module names that do not describe their contents.
 const GENERIC_MODULE_NAMES: &[&str] = &["util", "utils", "common", "helpers", "misc", "manager"];
 
-/// Checks the whole project; every finding is printed.
+/// Checks the whole project and prints every violation.
 pub(crate) fn run() -> Result<()> {
     codegen::check()?;
     let mut findings = arrows::violations()?;
@@ -52,23 +52,19 @@ fn check_file(source: &Source, findings: &mut Vec<String>) {
     let lines = source.text.lines().count();
     if lines > FILE_LINES_MAX && !LONG_FILES.contains(&source.path.as_str()) {
         findings.push(format!(
-            "{}: {lines} lines, at most {FILE_LINES_MAX}",
+            "{}: {lines} lines, the limit is {FILE_LINES_MAX}",
             source.path
         ));
     }
     if source.text.contains(UNSAFE_ALLOWED) && source.path != UNSAFE_FILE {
         findings.push(format!(
-            "{}: only {UNSAFE_FILE} may hold unsafe code",
+            "{}: only {UNSAFE_FILE} may contain unsafe code",
             source.path
         ));
     }
     for (number, line) in source.text.lines().enumerate() {
         for marker in MARKERS.iter().filter(|marker| line.contains(**marker)) {
-            findings.push(format!(
-                "{}:{}: left-over {marker}",
-                source.path,
-                number + 1
-            ));
+            findings.push(format!("{}:{}: leftover {marker}", source.path, number + 1));
         }
     }
     let stem = source
@@ -80,10 +76,7 @@ fn check_file(source: &Source, findings: &mut Vec<String>) {
         .next()
         .is_some_and(|name| GENERIC_MODULE_NAMES.contains(&name))
     {
-        findings.push(format!(
-            "{}: a module needs a name that says what is inside",
-            source.path
-        ));
+        findings.push(format!("{}: module name is too generic", source.path));
     }
 }
 
@@ -95,7 +88,7 @@ fn check_architecture_length() -> Result<Option<String>> {
         0 => Some("ARCHITECTURE.md is missing".to_owned()),
         1..=LINES_MAX => None,
         _ => Some(format!(
-            "ARCHITECTURE.md: {lines} lines, at most {LINES_MAX}"
+            "ARCHITECTURE.md: {lines} lines, the limit is {LINES_MAX}"
         )),
     })
 }

@@ -1,8 +1,8 @@
-//! The bugs that are planted.
+//! The list of planted bugs.
 
 use super::Bug;
 
-/// `BUG` stands for the question whether this bug is the one that the run has.
+/// `BUG` expands to an expression that is true when the bug is enabled.
 pub(super) const BUGS: &[Bug] = &[
     Bug {
         name: "apply does not check permissions",
@@ -50,7 +50,7 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
-        name: "the vote is not written down",
+        name: "the vote is not persisted",
         file: "member/src/consensus/convert.rs",
         drill: Some("elections"),
         change: (
@@ -59,7 +59,7 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
-        name: "a leader answers reads without asking",
+        name: "a leader answers reads without confirming leadership",
         file: "member/src/consensus/driver.rs",
         drill: None,
         change: (
@@ -68,7 +68,7 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
-        name: "an answer to an old round of reads serves the next one",
+        name: "a stale read index response confirms the next round",
         file: "member/src/consensus/reads.rs",
         drill: Some("links"),
         change: (
@@ -95,7 +95,7 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
-        name: "a membership change from before a snapshot is made again",
+        name: "a membership change from before a snapshot is applied again",
         file: "member/src/consensus/driver/inputs.rs",
         drill: Some("snapshots"),
         change: (
@@ -104,7 +104,7 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
-        name: "entries that a snapshot holds are applied after it",
+        name: "entries covered by a snapshot are applied again",
         file: "member/src/consensus/driver/turn.rs",
         drill: Some("snapshots"),
         change: (
@@ -122,7 +122,7 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
-        name: "leases of a snapshot are not counted down",
+        name: "leases restored from a snapshot never expire",
         file: "member/src/apply/machine.rs",
         drill: None,
         change: (
@@ -131,7 +131,7 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
-        name: "the state depends on who waits for the reply",
+        name: "the state depends on whether a client awaits the reply",
         file: "member/src/apply/machine.rs",
         drill: None,
         change: (
@@ -158,7 +158,7 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
-        name: "a keep-alive does not ask whether its leader leads",
+        name: "a keep-alive does not confirm leadership",
         file: "member/src/lease/deadlines.rs",
         drill: None,
         change: (
@@ -167,7 +167,7 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
-        name: "a new leader does not give leases their time again",
+        name: "a new leader does not refresh lease TTLs",
         file: "member/src/lease/deadlines.rs",
         drill: None,
         change: (
@@ -176,7 +176,7 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
-        name: "a hard state stands before the snapshot that it needs",
+        name: "a hard state is written before the snapshot it depends on",
         file: "storage/src/wal/log.rs",
         drill: Some("snapshots"),
         change: (
@@ -203,7 +203,7 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
-        name: "a torn tail takes a whole record with it",
+        name: "truncating a torn tail drops a complete record",
         file: "storage/src/wal/replay.rs",
         drill: None,
         change: (
@@ -257,7 +257,7 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
-        name: "a watch message holds a part of a transaction",
+        name: "a watch message contains a partial transaction",
         file: "mvcc/src/watch/live.rs",
         drill: None,
         change: (
@@ -320,7 +320,7 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
-        name: "a checkpoint says that it holds one entry more",
+        name: "a checkpoint overstates its log index by one",
         file: "member/src/checkpoint/seal.rs",
         drill: None,
         change: (
@@ -338,7 +338,7 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
-        name: "a copy drops tombstones that older files need",
+        name: "a segment merge drops tombstones that older files need",
         file: "mvcc/src/segment_image.rs",
         drill: None,
         change: (
@@ -347,7 +347,7 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
-        name: "a copy leaves out what came last",
+        name: "a segment merge omits the newest records",
         file: "mvcc/src/segment_image.rs",
         drill: None,
         change: (
@@ -365,7 +365,7 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
-        name: "a start cuts the log at the commit index",
+        name: "a restart truncates the log at the commit index",
         file: "member/src/consensus/bootstrap.rs",
         drill: None,
         change: (
@@ -374,7 +374,7 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
-        name: "the last entry of a checkpoint is applied again after a start",
+        name: "the last entry of a checkpoint is applied again after a restart",
         file: "member/src/checkpoint/seal.rs",
         drill: None,
         change: (
@@ -383,7 +383,7 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
-        name: "a watcher that comes back misses a revision",
+        name: "a resumed watcher misses a revision",
         file: "mvcc/src/watch/catch_up.rs",
         drill: None,
         change: (
@@ -401,7 +401,7 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
-        name: "a key stays on the lease that it had before",
+        name: "a key stays attached to its previous lease",
         file: "member/src/lease/grants.rs",
         drill: None,
         change: (
@@ -428,7 +428,7 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
-        name: "a copy takes the changes of one file for those of another",
+        name: "a segment merge attributes changes to the wrong file",
         file: "mvcc/src/segment_image.rs",
         drill: None,
         change: (
@@ -437,7 +437,7 @@ pub(super) const BUGS: &[Bug] = &[
         ),
     },
     Bug {
-        name: "a condition on the creation looks at the newest write",
+        name: "a create revision comparison uses the mod revision",
         file: "member/src/apply/txn.rs",
         drill: None,
         change: (
