@@ -1,100 +1,86 @@
-//! COMPAT.md: each row of its tables names the tests that prove it.
+//! Checks that a test proves each row of COMPAT.md.
 //!
-//! A row is `| what | state | note | test |`. The state is `same`, `different`, `missing`; a row
-//! that is `same` or `different` names at least one test function in back quotes. `tidy` checks
-//! that the function exists; after a test run [`rows_not_run`] checks that it ran. A check that
-//! runs on official etcd and on ours is named by its function, and only the run on ours counts.
+//! A row is `| subject | state | note |`. [`TESTS_FILE`] lists the test functions for each subject. `tidy`
+//! checks that they exist, and a full test run checks that they ran.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result};
 
 use crate::root;
 use crate::source::Source;
 
-struct Row {
-    what: String,
-    state: String,
-    tests: Vec<String>,
-}
+const TESTS_FILE: &str = "xtask/compat-tests.txt";
 
-/// Rows that name no test, or one that does not exist.
+/// Reports rows without a test, tests without a row, and tests that do not exist.
 pub(crate) fn rows_without_a_test(sources: &[Source]) -> Result<Vec<String>> {
-    let known: BTreeSet<&str> = sources
+    let functions = sources
         .iter()
-        .flat_map(|source| functions(&source.text))
+        .flat_map(|source| function_names(&source.text))
         .collect();
-    let mut findings = Vec::new();
-    for row in rows()? {
-        if !["same", "different", "missing"].contains(&row.state.as_str()) {
-            findings.push(format!(
-                "COMPAT.md: {}: unknown state {:?}",
-                row.what, row.state
-            ));
-        } else if row.tests.is_empty() && row.state != "missing" {
-            findings.push(format!("COMPAT.md: {}: no test named", row.what));
-        }
-        for test in row
-            .tests
-            .iter()
-            .filter(|test| !known.contains(test.as_str()))
-        {
-            findings.push(format!("COMPAT.md: {}: there is no test {test}", row.what));
-        }
-    }
+    let list = read_file(TESTS_FILE)?;
+    let mut findings = match_rows_with_tests(&read_file("COMPAT.md")?, &list);
+    findings.extend(absent_tests(&list, &functions, "does not exist"));
     Ok(findings)
 }
 
-/// Rows whose test is not among those that ran; `ran` holds full test paths.
+/// Reports listed tests that are not in `ran`, which holds full test paths.
 pub(crate) fn rows_not_run(ran: &BTreeSet<String>) -> Result<Vec<String>> {
-    let names: BTreeSet<&str> = ran.iter().map(|path| function(path)).collect();
-    let mut findings = Vec::new();
-    for row in rows()? {
-        for test in row
-            .tests
-            .iter()
-            .filter(|test| !names.contains(test.as_str()))
-        {
-            findings.push(format!("COMPAT.md: {}: test {test} did not run", row.what));
-        }
-    }
-    Ok(findings)
+    let functions = ran.iter().map(|path| test_function_name(path)).collect();
+    let list = read_file(TESTS_FILE)?;
+    Ok(absent_tests(&list, &functions, "did not run"))
 }
 
-/// The function behind the path of a test. `on_each_server!` of the end-to-end tests makes a module
-/// of each check, with one test for official etcd and one for ours.
-fn function(path: &str) -> &str {
+fn read_file(path: &str) -> Result<String> {
+    std::fs::read_to_string(root().join(path)).with_context(|| format!("read {path}"))
+}
+
+fn match_rows_with_tests(page: &str, list: &str) -> Vec<String> {
+    let mut tests = tests_by_subject(list);
+    let mut findings = Vec::new();
+    for row in page.lines().filter_map(|line| line.strip_prefix("| ")) {
+        let mut cells = row.split(" |").map(str::trim);
+        let subject = cells.next().unwrap_or_default();
+        let problem = match (cells.next(), tests.remove(subject)) {
+            (Some("state" | "missing"), _) | (Some("same" | "different"), Some(_)) => continue,
+            (Some("same" | "different"), None) => format!("no test in {TESTS_FILE}"),
+            _ => "unknown state".to_owned(),
+        };
+        findings.push(format!("COMPAT.md: {subject}: {problem}"));
+    }
+    for subject in tests.keys() {
+        findings.push(format!("{TESTS_FILE}: {subject}: no row in COMPAT.md"));
+    }
+    findings
+}
+
+fn absent_tests(list: &str, present: &BTreeSet<&str>, problem: &str) -> Vec<String> {
+    let tests: BTreeSet<&str> = tests_by_subject(list).into_values().flatten().collect();
+    tests
+        .difference(present)
+        .map(|test| format!("{TESTS_FILE}: {test} {problem}"))
+        .collect()
+}
+
+fn tests_by_subject(list: &str) -> BTreeMap<&str, Vec<&str>> {
+    let mut tests: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    let mut subject = "";
+    for line in list.lines() {
+        match line.strip_prefix(' ') {
+            Some(test) => tests.entry(subject).or_default().push(test.trim()),
+            None => subject = line,
+        }
+    }
+    tests
+}
+
+/// `on_each_server!` turns a function into a module with one test per server. Only the run on Kvorum counts.
+fn test_function_name(path: &str) -> &str {
     let path = path.strip_suffix("::kvorum").unwrap_or(path);
     path.rsplit("::").next().unwrap_or(path)
 }
 
-fn rows() -> Result<Vec<Row>> {
-    let text = std::fs::read_to_string(root().join("COMPAT.md")).context("read COMPAT.md")?;
-    let mut rows = Vec::new();
-    for line in text.lines().filter(|line| line.starts_with('|')) {
-        let cells: Vec<&str> = line.trim_matches('|').split('|').map(str::trim).collect();
-        let [what, state, _note, tests] = cells.as_slice() else {
-            continue;
-        };
-        if *what == "what" || what.starts_with("--") {
-            continue;
-        }
-        let tests = tests
-            .split('`')
-            .skip(1)
-            .step_by(2)
-            .map(str::to_owned)
-            .collect();
-        rows.push(Row {
-            what: (*what).to_owned(),
-            state: (*state).to_owned(),
-            tests,
-        });
-    }
-    Ok(rows)
-}
-
-fn functions(text: &str) -> impl Iterator<Item = &str> {
+fn function_names(text: &str) -> impl Iterator<Item = &str> {
     text.lines().filter_map(|line| {
         let line = line.trim_start();
         let line = line.strip_prefix("async ").unwrap_or(line);
@@ -104,12 +90,30 @@ fn functions(text: &str) -> impl Iterator<Item = &str> {
 
 #[cfg(test)]
 mod tests {
-    use super::function;
+    use super::*;
 
     #[test]
-    fn a_check_is_proved_by_its_run_on_our_server() {
-        assert_eq!(function("config::tests::a_flag_works"), "a_flag_works");
-        assert_eq!(function("a_page_answers::kvorum"), "a_page_answers");
-        assert_eq!(function("a_page_answers::official"), "official");
+    fn only_the_run_on_kvorum_proves_a_row() {
+        assert_eq!(test_function_name("config::tests::flag"), "flag");
+        assert_eq!(test_function_name("page::kvorum"), "page");
+        assert_eq!(test_function_name("page::official"), "official");
+    }
+
+    #[test]
+    fn unmatched_rows_and_tests_are_reported() {
+        let page = "| a | same |  |\n| b | different | x |\n| c | missing |  |\n| d | odd |  |";
+        let list = "# Heading\na\n    one\nb\ne\n    two\n";
+        assert_eq!(
+            match_rows_with_tests(page, list),
+            [
+                "COMPAT.md: b: no test in xtask/compat-tests.txt",
+                "COMPAT.md: d: unknown state",
+                "xtask/compat-tests.txt: e: no row in COMPAT.md",
+            ]
+        );
+        assert_eq!(
+            absent_tests(list, &["one"].into(), "did not run"),
+            ["xtask/compat-tests.txt: two did not run"]
+        );
     }
 }
