@@ -1,5 +1,5 @@
-//! Addresses the way people type them and scripts write them: mistakes are refused by name before they reach the log,
-//! and what can only mean one thing is taken.
+//! Address parsing: mistyped URLs are rejected with a specific error before they reach the log, and
+//! unambiguous variants are accepted.
 
 use std::fs;
 use std::process::Command;
@@ -22,10 +22,10 @@ on_each_server!(
     known_peers_are_all_members_this_one_among_them,
 );
 
-/// How long a start, a line of the log or a command may take.
+/// Timeout for a startup, a log line or a command.
 const LIMIT: Duration = Duration::from_secs(120);
 const BAD_URLS: &str = "etcdserver: given member URLs are invalid";
-/// Hosts that official servers refuse too when a member is added.
+/// URLs that official etcd also rejects in MemberAdd.
 const REFUSED_BY_ALL: [&str; 9] = [
     "http://10.255.0. 2:2380",
     "http://${HOST}:2380",
@@ -37,7 +37,7 @@ const REFUSED_BY_ALL: [&str; 9] = [
     "http://a:b",
     "http://a",
 ];
-/// Hosts that no resolver knows; official servers wait for such a member for ever.
+/// Unresolvable URLs. Official etcd accepts them and then waits for the member forever.
 const REFUSED_BY_OURS: [&str; 7] = [
     "http://$HOST:2380",
     "http://$(HOST):2380",
@@ -48,7 +48,7 @@ const REFUSED_BY_OURS: [&str; 7] = [
     "http://a:99999",
 ];
 
-/// Calls a method of the cluster service: `ok`, or the text of the refusal.
+/// Returns the response, or the error message.
 fn call<Q: prost::Message, A: prost::Message + Default>(
     server: &Server,
     method: &str,
@@ -56,9 +56,9 @@ fn call<Q: prost::Message, A: prost::Message + Default>(
 ) -> Result<A, String> {
     let method = format!("etcdserverpb.{method}");
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("connects");
-        let answer = connection.call(&method, request).await;
-        answer.map_err(|failure| match failure {
+        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+        let response = connection.call(&method, request).await;
+        response.map_err(|failure| match failure {
             Failure::Status { message, .. } => message,
             Failure::Transport(text) => text,
         })
@@ -78,7 +78,7 @@ fn members(server: &Server) -> MemberListResponse {
     call(server, "Cluster/MemberList", &request).expect("the members")
 }
 
-/// A voter that nobody can dial would cost a lone member its quorum.
+/// An unreachable voter would cost a single-member cluster its quorum.
 fn mistyped_peer_urls_of_new_members_are_refused(subject: Subject) {
     let Some(server) = Server::start(subject, &["--unsafe-no-fsync"]) else {
         return;
@@ -94,13 +94,13 @@ fn mistyped_peer_urls_of_new_members_are_refused(subject: Subject) {
         key: "k".into(),
         ..PutRequest::default()
     };
-    call::<_, PutResponse>(&server, "KV/Put", &put).expect("the lone member takes writes");
+    call::<_, PutResponse>(&server, "KV/Put", &put).expect("the cluster still accepts writes");
 }
 
-/// Official members commit anything here and end when they have to dial it.
+/// Official members commit any URL here, then crash when they dial it.
 #[test]
 fn mistyped_peer_urls_of_known_members_are_refused_and_others_tidied() {
-    let server = Server::start(Subject::Kvorum, &["--unsafe-no-fsync"]).expect("ours");
+    let server = Server::start(Subject::Kvorum, &["--unsafe-no-fsync"]).expect("Kvorum is built");
     let id = members(&server).members[0].id;
     let update = |url: &str| {
         let request = MemberUpdateRequest {
@@ -117,7 +117,7 @@ fn mistyped_peer_urls_of_known_members_are_refused_and_others_tidied() {
     assert_eq!(*urls, ["http://127.0.0.1:2"]);
 }
 
-/// What is in a log is applied as it stands, whoever let it in.
+/// Committed entries are applied unchanged, even if we would have rejected the request.
 #[test]
 fn a_mistyped_url_in_an_official_log_is_kept() {
     const URL: &str = "http://10.255.0. 2:2380";
@@ -129,10 +129,10 @@ fn a_mistyped_url_in_an_official_log_is_kept() {
         peer_ur_ls: vec![URL.to_owned()],
     };
     call::<_, MemberUpdateResponse>(&official, "Cluster/MemberUpdate", &request)
-        .expect("official servers take it");
+        .expect("official etcd accepts the URL");
     let before = members(&official).members;
     official.kill();
-    let mut ours = Server::prepare(Subject::Kvorum, &[]).expect("ours");
+    let mut ours = Server::prepare(Subject::Kvorum, &[]).expect("Kvorum is built");
     kvorum_e2e::folder::copy(&official.data_directory(), &ours.data_directory());
     ours.launch();
     ours.wait_ready();
@@ -141,15 +141,14 @@ fn a_mistyped_url_in_an_official_log_is_kept() {
     assert_eq!(after[0].id, before[0].id);
 }
 
-/// Runs our server until it ends by itself.
 fn refused_start(variables: &[(&str, &str)], arguments: &[&str]) -> Outcome {
     let folder = new_folder();
-    let mut command = Command::new(Subject::Kvorum.etcd().expect("ours"));
+    let mut command = Command::new(Subject::Kvorum.etcd().expect("Kvorum is built"));
     command.env_clear().envs(variables.iter().copied());
     command.current_dir(&folder).args(arguments);
     let outcome = run(&mut command, "", LIMIT);
-    let made = fs::read_dir(&folder).expect("the folder").count();
-    assert_eq!(made, 0, "nothing was begun");
+    let created = fs::read_dir(&folder).expect("the directory exists").count();
+    assert_eq!(created, 0, "no files may be created");
     let _ = fs::remove_dir_all(&folder);
     outcome
 }
@@ -173,13 +172,13 @@ fn a_variable_that_nobody_filled_in_ends_the_start_by_name() {
         ] {
             let outcome = refused_start(&[], &[&format!("--{flag}={url}")]);
             assert!(outcome.code.is_some_and(|code| code != 0), "{outcome:?}");
-            let names = outcome.stderr.contains(flag) && outcome.stderr.contains(&url);
-            assert!(names, "{flag} {url}: {}", outcome.stderr);
+            let names_setting = outcome.stderr.contains(flag) && outcome.stderr.contains(&url);
+            assert!(names_setting, "{flag} {url}: {}", outcome.stderr);
         }
         let outcome = refused_start(&[("ETCD_ADVERTISE_CLIENT_URLS", &url)], &[]);
         assert!(outcome.code.is_some_and(|code| code != 0), "{outcome:?}");
-        let names = outcome.stderr.contains("ETCD_ADVERTISE_CLIENT_URLS");
-        assert!(names && outcome.stderr.contains(host), "{}", outcome.stderr);
+        let names_setting = outcome.stderr.contains("ETCD_ADVERTISE_CLIENT_URLS");
+        assert!(names_setting && outcome.stderr.contains(host), "{}", outcome.stderr);
         let list = format!("default={url}");
         let outcome = refused_start(
             &[],
@@ -189,8 +188,7 @@ fn a_variable_that_nobody_filled_in_ends_the_start_by_name() {
     }
 }
 
-/// A member that is told its addresses in a form that scripts leave behind: it is founded, and serves and announces them
-/// as everybody writes them.
+/// Starts a member with URL lists that have stray quotes, commas and spaces, and checks the advertised URLs.
 fn check_start(form: &str, set_up: impl Fn(&mut Command, &[(&str, String)])) {
     let (client, peer) = (free_port(), free_port());
     let folder = new_folder();
@@ -206,20 +204,20 @@ fn check_start(form: &str, set_up: impl Fn(&mut Command, &[(&str, String)])) {
         ("initial-cluster", format!("\"default={}/\",", url(peer))),
         ("cors", "\"http://a:1\",\"http://b:1/\",".to_owned()),
     ];
-    let mut command = Command::new(Subject::Kvorum.etcd().expect("ours"));
+    let mut command = Command::new(Subject::Kvorum.etcd().expect("Kvorum is built"));
     command.env_clear().current_dir(&folder);
     set_up(&mut command, &settings);
     let process = Process::spawn(&mut command);
     let ready = process.wait_for("ready to serve client requests", 0, LIMIT);
     assert!(ready.is_some(), "{form}: {}", process.lines().join("\n"));
-    let answer: MemberListResponse = block_on(async {
-        let connection = Connection::open(client).await.expect("connects");
+    let response: MemberListResponse = block_on(async {
+        let connection = Connection::open(client).await.expect("the server accepts connections");
         let request = MemberListRequest::default();
-        let answer = connection.call("etcdserverpb.Cluster/MemberList", &request);
-        answer.await.expect("the members")
+        let response = connection.call("etcdserverpb.Cluster/MemberList", &request);
+        response.await.expect("the members")
     });
-    assert_eq!(answer.members[0].client_ur_ls, [url(client)], "{form}");
-    assert_eq!(answer.members[0].peer_ur_ls, [url(peer)], "{form}");
+    assert_eq!(response.members[0].client_ur_ls, [url(client)], "{form}");
+    assert_eq!(response.members[0].peer_ur_ls, [url(peer)], "{form}");
     drop(process);
     let _ = fs::remove_dir_all(&folder);
 }
@@ -239,12 +237,12 @@ fn lists_of_scripts_are_taken_from_flags_variables_and_files() {
     });
     check_start("file", |command, settings| {
         let lines = settings.iter().map(|(flag, value)| {
-            // A block keeps its line ends and whatever quotes are in it.
+            // A YAML block scalar preserves newlines and quotes.
             format!("{flag}: |\n  {}\n", value.trim_start())
         });
         let path = command
             .get_current_dir()
-            .expect("a folder")
+            .expect("a directory")
             .join("etcd.yaml");
         fs::write(&path, lines.collect::<String>()).expect("the file");
         command.arg("--config-file").arg(path);
@@ -253,7 +251,7 @@ fn lists_of_scripts_are_taken_from_flags_variables_and_files() {
 
 #[test]
 fn endpoints_of_scripts_are_taken_from_flag_and_variable() {
-    let server = Server::start(Subject::Kvorum, &["--unsafe-no-fsync"]).expect("ours");
+    let server = Server::start(Subject::Kvorum, &["--unsafe-no-fsync"]).expect("Kvorum is built");
     let (url, port) = (server.endpoint(), server.port());
     let put = |variable: Option<&str>, arguments: &[&str]| {
         let mut command = Command::new(etcdctl());
@@ -283,7 +281,7 @@ fn endpoints_of_scripts_are_taken_from_flag_and_variable() {
         let outcome = put(None, &["--endpoints", &list]);
         assert_eq!(outcome.stdout, "OK\n", "{list:?}: {}", outcome.stderr);
     }
-    // These ask each endpoint by itself, and take URLs of members.
+    // These commands contact each endpoint separately or take peer URLs.
     let list = format!("\"{url}/\",");
     for arguments in [
         &["endpoint", "health"][..],
@@ -329,7 +327,7 @@ fn endpoints_of_scripts_are_taken_from_flag_and_variable() {
 
 /// The labels and values of a metric at the first member.
 fn series(cluster: &Cluster, name: &str) -> Vec<String> {
-    let page = http::get(cluster.client_port(0), "/metrics").expect("a page");
+    let page = http::get(cluster.client_port(0), "/metrics").expect("an HTTP response");
     let lines = page.body.lines();
     let lines = lines.filter_map(|line| line.strip_prefix(name));
     let mut lines: Vec<String> = lines.map(str::to_owned).collect();
@@ -353,24 +351,24 @@ fn known_peers_are_all_members_this_one_among_them(subject: Subject) {
         });
     };
     expect(&cluster, &[]);
-    let place = cluster.add(subject, true).expect("the binary is there");
+    let member = cluster.add(subject, true).expect("the binary is installed");
     let list = cluster.must(&["member", "list"]);
     let added = list.lines().find(|line| line.contains("unstarted"));
     let added = added.and_then(|line| line.split(',').next());
     let added = added.expect("the new member").to_owned();
     expect(&cluster, &[(&added, 1)]);
-    let reached = |cluster: &Cluster, value: u8| {
+    let expect_active = |cluster: &Cluster, value: u8| {
         let expected = format!("{{Local=\"{own}\",Remote=\"{added}\"}} {value}");
         cluster.wait(&format!("active peer {expected}"), || {
             (series(cluster, "etcd_network_active_peers") == [expected.as_str()]).then_some(())
         });
     };
-    cluster.launch(place);
-    cluster.wait_ready(place);
-    reached(&cluster, 1);
+    cluster.launch(member);
+    cluster.wait_ready(member);
+    expect_active(&cluster, 1);
     cluster.change(&["member", "remove", &added]);
     expect(&cluster, &[(&added, 0)]);
-    reached(&cluster, 0);
+    expect_active(&cluster, 0);
     cluster.kill(0);
     cluster.launch(0);
     cluster.wait_ready(0);

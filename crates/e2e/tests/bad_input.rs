@@ -1,5 +1,5 @@
-//! Requests that no well-meaning client sends: the same code and text as official etcd, nothing
-//! half done, and the connection good for the next request.
+//! Invalid requests get the same code and message as in official etcd, have no partial effects, and leave the
+//! connection usable.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use kvorum_e2e::grpc::{Connection, Failure, block_on, frame};
@@ -35,7 +35,7 @@ on_each_server!(
 fn server(subject: Subject) -> Option<Server> {
     let server = Server::start(subject, &["--unsafe-no-fsync"])?;
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("connects");
+        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
         for number in 0..20 {
             let put = PutRequest {
                 key: key("k"),
@@ -106,29 +106,29 @@ fn when(compare: Compare) -> TxnRequest {
     }
 }
 
-/// What came back, in one line: `ok`, or code and text.
-fn line<T>(answer: Result<T, Failure>) -> String {
-    match answer {
+/// Returns `ok`, or the error code and message.
+fn line<T>(response: Result<T, Failure>) -> String {
+    match response {
         Ok(_) => "ok".to_owned(),
         Err(Failure::Status { code, message }) => format!("{code} {message}"),
         Err(Failure::Transport(text)) => text,
     }
 }
 
-/// Compares, with `*` at the end of what is expected for any ending.
-fn fits(expected: &str, seen: &str) -> bool {
+/// A trailing `*` in `expected` matches any suffix.
+fn fits(expected: &str, observed: &str) -> bool {
     match expected.strip_suffix('*') {
-        Some(start) => seen.starts_with(start),
-        None => seen == expected,
+        Some(start) => observed.starts_with(start),
+        None => observed == expected,
     }
 }
 
-/// Names the cases that were answered otherwise, all at once.
+/// Takes `(name, expected, actual)` triples and reports all mismatches at once.
 fn assert_all(cases: &[(String, &str, String)]) {
     let wrong: Vec<String> = cases
         .iter()
-        .filter(|(_, expected, seen)| !fits(expected, seen))
-        .map(|(name, expected, seen)| format!("{name}\n  expected {expected}\n  seen     {seen}"))
+        .filter(|(_, expected, observed)| !fits(expected, observed))
+        .map(|(name, expected, observed)| format!("{name}\n  expected {expected}\n  actual   {observed}"))
         .collect();
     assert!(
         wrong.is_empty(),
@@ -167,10 +167,10 @@ fn case(
 fn key_cases() -> Vec<Case> {
     let none = RangeRequest::default;
     vec![
-        case("range of no key", RANGE, none(), EMPTY_KEY),
-        case("stream of no key", STREAM, none(), EMPTY_KEY),
-        case("put of no key", PUT, put(""), EMPTY_KEY),
-        case("delete of no key", DELETE, delete("", "z"), EMPTY_KEY),
+        case("range with an empty key", RANGE, none(), EMPTY_KEY),
+        case("stream with an empty key", STREAM, none(), EMPTY_KEY),
+        case("put with an empty key", PUT, put(""), EMPTY_KEY),
+        case("delete with an empty key", DELETE, delete("", "z"), EMPTY_KEY),
         case("delete with ends reversed", DELETE, delete("z", "a"), "ok"),
         case(
             "range with ends reversed",
@@ -191,7 +191,7 @@ fn key_cases() -> Vec<Case> {
             "ok",
         ),
         case(
-            "range of the future",
+            "range at a future revision",
             RANGE,
             RangeRequest {
                 revision: 1000,
@@ -200,7 +200,7 @@ fn key_cases() -> Vec<Case> {
             FUTURE,
         ),
         case(
-            "range of the compacted past",
+            "range at a compacted revision",
             RANGE,
             RangeRequest {
                 revision: 9,
@@ -263,7 +263,7 @@ fn key_cases() -> Vec<Case> {
             NO_LEASE,
         ),
         case(
-            "put that keeps a value and has one",
+            "ignore_value with a value",
             PUT,
             PutRequest {
                 ignore_value: true,
@@ -272,7 +272,7 @@ fn key_cases() -> Vec<Case> {
             "3 etcdserver: value is provided",
         ),
         case(
-            "put that keeps a lease and has one",
+            "ignore_lease with a lease",
             PUT,
             PutRequest {
                 ignore_lease: true,
@@ -282,7 +282,7 @@ fn key_cases() -> Vec<Case> {
             "3 etcdserver: lease is provided",
         ),
         case(
-            "put that keeps the lease of no key",
+            "ignore_lease on a missing key",
             PUT,
             PutRequest {
                 ignore_lease: true,
@@ -291,7 +291,7 @@ fn key_cases() -> Vec<Case> {
             NO_KEY,
         ),
         case(
-            "compact the future",
+            "compact at a future revision",
             COMPACT,
             CompactionRequest {
                 revision: 1000,
@@ -318,13 +318,13 @@ fn key_cases() -> Vec<Case> {
             COMPACTED,
         ),
         case(
-            "hash of the future",
+            "hash at a future revision",
             HASH,
             HashKvRequest { revision: 1000 },
             FUTURE,
         ),
         case(
-            "hash of the compacted past",
+            "hash at a compacted revision",
             HASH,
             HashKvRequest { revision: 9 },
             COMPACTED,
@@ -352,7 +352,7 @@ fn transaction_cases() -> Vec<Case> {
     vec![
         case("128 operations", TXN, puts(128), "ok"),
         case("129 operations", TXN, puts(129), TOO_MANY),
-        case("129 operations in all, nested", TXN, nested, TOO_MANY),
+        case("129 operations in total, nested", TXN, nested, TOO_MANY),
         case(
             "129 compares",
             TXN,
@@ -372,7 +372,7 @@ fn transaction_cases() -> Vec<Case> {
             TWICE,
         ),
         case(
-            "put inside of a delete",
+            "put within a deleted range",
             TXN,
             all(vec![
                 Request::RequestPut(put("b")),
@@ -390,7 +390,7 @@ fn transaction_cases() -> Vec<Case> {
             "ok",
         ),
         case(
-            "operation that is none",
+            "empty operation",
             TXN,
             TxnRequest {
                 success: vec![RequestOp::default()],
@@ -399,13 +399,13 @@ fn transaction_cases() -> Vec<Case> {
             NO_KEY,
         ),
         case(
-            "put of no key inside",
+            "txn put with an empty key",
             TXN,
             all(vec![Request::RequestPut(put(""))]),
             EMPTY_KEY,
         ),
         case(
-            "compare of no key",
+            "compare with an empty key",
             TXN,
             when(Compare::default()),
             EMPTY_KEY,
@@ -433,7 +433,7 @@ fn transaction_cases() -> Vec<Case> {
             "ok",
         ),
         case(
-            "future inside",
+            "txn range at a future revision",
             TXN,
             all(vec![Request::RequestRange(RangeRequest {
                 revision: 1000,
@@ -442,7 +442,7 @@ fn transaction_cases() -> Vec<Case> {
             FUTURE,
         ),
         case(
-            "past inside",
+            "txn range at a compacted revision",
             TXN,
             all(vec![
                 Request::RequestPut(put("half")),
@@ -454,7 +454,7 @@ fn transaction_cases() -> Vec<Case> {
             COMPACTED,
         ),
         case(
-            "unknown lease inside, after a put",
+            "unknown lease in the second put",
             TXN,
             all(vec![
                 Request::RequestPut(put("half")),
@@ -466,7 +466,7 @@ fn transaction_cases() -> Vec<Case> {
             NO_LEASE,
         ),
         case(
-            "kept value of no key inside",
+            "txn ignore_value on a missing key",
             TXN,
             all(vec![Request::RequestPut(PutRequest {
                 ignore_value: true,
@@ -486,13 +486,13 @@ fn lease_and_size_cases() -> Vec<Case> {
     };
     vec![
         case(
-            "lease of no time",
+            "zero TTL",
             GRANT,
             LeaseGrantRequest { ttl: 0, id: 1 },
             "ok",
         ),
         case(
-            "lease of negative time",
+            "negative TTL",
             GRANT,
             LeaseGrantRequest { ttl: -7, id: 2 },
             "ok",
@@ -531,7 +531,7 @@ fn lease_and_size_cases() -> Vec<Case> {
             "9 etcdserver: lease already exists",
         ),
         case(
-            "revoke of no lease",
+            "revoke of an unknown lease",
             REVOKE,
             LeaseRevokeRequest { id: 404 },
             NO_LEASE,
@@ -555,7 +555,7 @@ fn lease_and_size_cases() -> Vec<Case> {
             TOO_LARGE,
         ),
         case(
-            "put over what is received",
+            "put over the receive limit",
             PUT,
             large(3 * MEBIBYTE),
             "8 grpc: received message larger than max (3145738 vs. 2097152)",
@@ -568,30 +568,30 @@ fn requests_that_mean_nothing_are_refused_by_name(subject: Subject) {
         return;
     };
     let cases = [key_cases(), transaction_cases(), lease_and_size_cases()].concat();
-    let seen = block_on(async {
-        let connection = Connection::open(server.port()).await.expect("connects");
-        let mut seen = Vec::new();
+    let observed = block_on(async {
+        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+        let mut observed = Vec::new();
         for (name, method, request, expected) in cases {
-            seen.push((
+            observed.push((
                 name.to_owned(),
                 expected,
                 line(connection.call_bytes(method, &request).await),
             ));
             let after = line(connection.call::<RangeResponse>(RANGE, &range("k")).await);
-            seen.push((format!("{name}: the next request"), "ok", after));
+            observed.push((format!("{name}: the next request"), "ok", after));
         }
         let half: RangeResponse = connection.call(RANGE, &range("half")).await.expect("range");
-        seen.push((
+        observed.push((
             "keys of refused transactions".to_owned(),
             "0",
             half.count.to_string(),
         ));
-        seen
+        observed
     });
-    assert_all(&seen);
+    assert_all(&observed);
 }
 
-/// What one stream of any bytes brings.
+/// A call with arbitrary headers and body, and its expected status.
 struct Raw {
     name: &'static str,
     method: &'static str,
@@ -610,7 +610,7 @@ fn raw(name: &'static str, body: impl Into<Bytes>, expected: &'static str) -> Ra
     }
 }
 
-/// A frame that claims another length or another flag than it has.
+/// Builds a gRPC frame whose flag and length need not match its body.
 fn false_frame(flag: u8, length: u32, body: &[u8]) -> Bytes {
     let mut bytes = BytesMut::new();
     bytes.put_u8(flag);
@@ -619,8 +619,8 @@ fn false_frame(flag: u8, length: u32, body: &[u8]) -> Bytes {
     bytes.freeze()
 }
 
-/// What is answered to a field whose wire type is not its own. Official etcd takes it for an unknown
-/// field; Kvorum refuses on purpose: the request asks for something, and it is not known what.
+/// Official etcd skips a field with the wrong wire type as unknown. Kvorum deliberately rejects the request,
+/// because its meaning is unclear.
 fn wrong_wire_type(subject: Subject) -> &'static str {
     match subject {
         Subject::Kvorum => "13 grpc: error unmarshalling request: *",
@@ -630,11 +630,11 @@ fn wrong_wire_type(subject: Subject) -> &'static str {
 
 fn raw_cases(subject: Subject) -> Vec<Raw> {
     let good = || frame(&range("k").encode_to_vec());
-    let with = |name, header, value: &str, expected| Raw {
+    let with_header = |name, header, value: &str, expected| Raw {
         headers: vec![(header, value.to_owned())],
         ..raw(name, good(), expected)
     };
-    let to = |name, method, expected| Raw {
+    let with_method = |name, method, expected| Raw {
         method,
         ..raw(name, good(), expected)
     };
@@ -656,16 +656,16 @@ fn raw_cases(subject: Subject) -> Vec<Raw> {
         ),
         raw("unknown fields", frame(b"\x0a\x01k\xf8\x3f\x01"), "ok"),
         raw("no message at all", Bytes::new(), "2 EOF"),
-        raw("part of a head", Bytes::from_static(b"\0\0\0"), "2 EOF"),
+        raw("truncated frame header", Bytes::from_static(b"\0\0\0"), "2 EOF"),
         raw(
-            "a head and no more",
+            "frame header without a body",
             false_frame(0, 100, b""),
             "2 unexpected EOF",
         ),
         Raw {
             method: STREAM,
             ..raw(
-                "part of a head of a stream",
+                "truncated frame header in a stream",
                 Bytes::from_static(b"\0\0\0"),
                 NO_REQUEST,
             )
@@ -685,7 +685,7 @@ fn raw_cases(subject: Subject) -> Vec<Raw> {
         Raw {
             method: "etcdserverpb.Lease/LeaseKeepAlive",
             ..raw(
-                "part of a head among keep-alives",
+                "truncated keep-alive frame header",
                 Bytes::from_static(b"\0\0\0"),
                 "ok",
             )
@@ -702,12 +702,12 @@ fn raw_cases(subject: Subject) -> Vec<Raw> {
         ),
         raw("two messages", [good(), good()].concat(), "ok"),
         raw(
-            "compressed without saying how",
+            "compressed without an encoding",
             false_frame(1, 3, b"\x0a\x01k"),
             "13 grpc: compressed flag set with identity or empty encoding",
         ),
         raw(
-            "flag that nobody knows",
+            "unknown frame flag",
             false_frame(7, 3, b"\x0a\x01k"),
             "13 grpc: received unexpected payload format 7",
         ),
@@ -719,52 +719,52 @@ fn raw_cases(subject: Subject) -> Vec<Raw> {
                 "12 grpc: Decompressor is not installed for grpc-encoding \"rot13\"",
             )
         },
-        to(
+        with_method(
             "unknown method",
             "etcdserverpb.KV/Nothing",
             "12 unknown method Nothing for service etcdserverpb.KV",
         ),
-        to(
+        with_method(
             "unknown service",
             "etcdserverpb.Nothing/Range",
             "12 unknown service etcdserverpb.Nothing",
         ),
-        to(
+        with_method(
             "path without a method",
             "etcdserverpb.KV",
             "12 malformed method name: \"/etcdserverpb.KV\"",
         ),
-        with(
+        with_header(
             "content type with a suffix",
             "content-type",
             "application/grpc+proto",
             "ok",
         ),
-        with(
-            "content type of a page",
+        with_header(
+            "HTML content type",
             "content-type",
             "text/html",
             "3 invalid gRPC request content-type \"text/html\"",
         ),
-        with(
-            "content type that only begins alike",
+        with_header(
+            "content type that only shares the prefix",
             "content-type",
             "application/grpcx",
             "3 invalid gRPC request content-type \"application/grpcx\"",
         ),
-        with(
-            "deadline that is no time",
+        with_header(
+            "non-numeric deadline",
             "grpc-timeout",
             "soon",
             "13 malformed grpc-timeout: strconv.ParseUint: parsing \"soo\": invalid syntax",
         ),
-        with(
+        with_header(
             "deadline with an unknown unit",
             "grpc-timeout",
             "1X",
             "13 malformed grpc-timeout: transport: timeout unit is not recognized: \"1X\"",
         ),
-        with(
+        with_header(
             "deadline of nine digits",
             "grpc-timeout",
             "123456789S",
@@ -779,31 +779,31 @@ fn raw_cases(subject: Subject) -> Vec<Raw> {
                 "12 unknown method Nothing for service etcdserverpb.KV",
             )
         },
-        with(
-            "deadline of no time at all",
+        with_header(
+            "zero deadline",
             "grpc-timeout",
             "0S",
             "4 context deadline exceeded",
         ),
-        with(
+        with_header(
             "deadline that has passed",
             "grpc-timeout",
             "1n",
             "4 context deadline exceeded",
         ),
-        with(
+        with_header(
             "metadata of 100 KiB",
             "x-long",
             &"x".repeat(100 << 10),
             "ok",
         ),
-        with(
-            "token of a user while there are none",
+        with_header(
+            "token with authentication disabled",
             "authorization",
             "nobody.1",
             "ok",
         ),
-        with(
+        with_header(
             "binary metadata that is not base64",
             "x-bin",
             "Zm9v*",
@@ -812,8 +812,7 @@ fn raw_cases(subject: Subject) -> Vec<Raw> {
     ]
 }
 
-/// Where ours answers otherwise on purpose. A field that has the wrong wire type is unknown to the
-/// official decoder and so passed over; ours refuses the message, which hides no mistake.
+/// Case names and the status that Kvorum returns for them.
 const ON_PURPOSE: [(&str, &str); 1] = [(
     "field of the wrong wire type",
     "13 grpc: error unmarshalling request: *",
@@ -831,27 +830,27 @@ fn bytes_that_are_no_request_are_refused_and_the_connection_lives(subject: Subje
     let Some(server) = server(subject) else {
         return;
     };
-    let seen = block_on(async {
-        let mut seen = Vec::new();
+    let observed = block_on(async {
+        let mut observed = Vec::new();
         for case in raw_cases(subject) {
-            let connection = Connection::open(server.port()).await.expect("connects");
-            seen.push((
+            let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+            observed.push((
                 case.name.to_owned(),
                 expected(subject, &case),
                 line(exchange(&connection, &case).await),
             ));
             let after = line(connection.call::<RangeResponse>(RANGE, &range("k")).await);
-            seen.push((format!("{}: the next request", case.name), "ok", after));
+            observed.push((format!("{}: the next request", case.name), "ok", after));
         }
-        seen
+        observed
     });
-    assert_all(&seen);
+    assert_all(&observed);
 }
 
 async fn exchange(connection: &Connection, case: &Raw) -> Result<Option<Bytes>, Failure> {
     let headers: Vec<(&str, &str)> = case.headers.iter().map(|(n, v)| (*n, v.as_str())).collect();
     let mut stream = connection.start(case.method, &headers).await?;
-    // The server may have answered and closed already, which the answer shows.
+    // The server may already have closed the stream; the response shows that.
     let _ = stream.send_raw(case.body.clone(), true);
     let first = stream.next_bytes().await?;
     stream.next_bytes().await?;

@@ -1,5 +1,4 @@
-//! The load generator does what it says, on our server and on the official one that it compares it with. How fast
-//! anything is does not matter here.
+//! Smoke tests of the load generator against Kvorum and official etcd. Performance is not checked.
 
 use std::fs;
 use std::process::Command;
@@ -15,11 +14,11 @@ use serde_json::Value;
 
 on_each_server!(every_load_through_closed_doors);
 
-/// Every load, and what makes it small.
+/// Every workload, with flags that keep it small.
 const LOADS: [(&str, &[&str]); 13] = [
     ("range", &[]),
     ("txn", &[]),
-    // These count all keys of all loads: the ones below make more.
+    // These count all keys, so they must run before the workloads that add keys.
     ("list", &["--limit=20"]),
     ("page", &["--limit=7", "--serializable"]),
     ("mixed", &["--read-percent=30", "--threads=2"]),
@@ -36,13 +35,13 @@ const LOADS: [(&str, &[&str]); 13] = [
     ("keep-alive", &["--leases=2"]),
 ];
 
-/// Conflicts are sure: many operations in flight on one key.
+/// Many concurrent operations on one key guarantee conflicts.
 const STM: (&str, &[&str]) = ("stm", &["--keys=1", "--in-flight=20"]);
 
 const LIMIT: Duration = Duration::from_secs(600);
 
-/// Runs one load; on a busy machine it may take more than a short window until this is counted.
-fn load(server: &Server, name: &str, arguments: &[&str], counted: &str) -> Value {
+/// Retries with longer durations until `counter` is nonzero, which can take a while on a busy machine.
+fn load(server: &Server, name: &str, arguments: &[&str], counter: &str) -> Value {
     for seconds in ["0.2", "2", "20"] {
         let mut command = Command::new(peers::bench());
         command
@@ -64,23 +63,22 @@ fn load(server: &Server, name: &str, arguments: &[&str], counted: &str) -> Value
         }
         let outcome = run(&mut command, "", LIMIT);
         assert_eq!(outcome.code, Some(0), "{name}: {}", outcome.stderr);
-        let found: Value = serde_json::from_str(&outcome.stdout).expect("it prints JSON");
-        let run = &found["run"];
+        let report: Value = serde_json::from_str(&outcome.stdout).expect("JSON output");
+        let run = &report["run"];
         assert_eq!(run["refused"], serde_json::json!({}), "{name}: {run}");
-        if run[counted].as_u64() > Some(0) {
-            return found;
+        if run[counter].as_u64() > Some(0) {
+            return report;
         }
     }
-    panic!("{name}: no {counted} in any window");
+    panic!("{name}: no {counter} in any window");
 }
 
-/// Plays all of them, with these flags besides.
 fn every_load(server: &Server, flags: &[&str]) {
     for (name, arguments) in LOADS {
-        let found = load(server, name, &[arguments, flags].concat(), "operations");
-        assert_eq!(found["load"]["kind"], name);
-        assert_eq!(found["run"]["unanswered"], 0, "{name}");
-        let memory = &found["run"]["server"]["memory"];
+        let report = load(server, name, &[arguments, flags].concat(), "operations");
+        assert_eq!(report["load"]["kind"], name);
+        assert_eq!(report["run"]["unanswered"], 0, "{name}");
+        let memory = &report["run"]["server"]["memory"];
         assert!(
             memory["anonymous_bytes"].as_u64() > Some(0),
             "{name}: {memory}"
@@ -104,7 +102,7 @@ fn every_load_on_kvorum() {
     }
 }
 
-/// A server with TLS that asks for certificates and for the password of the one user whom it serves.
+/// The server requires both a client certificate and a password.
 fn every_load_through_closed_doors(subject: Subject) {
     let folder = new_folder();
     let certificates = Certificates::new(&folder);
@@ -129,7 +127,7 @@ fn every_load_through_closed_doors(subject: Subject) {
         key_file: Some(key.clone().into()),
         ..TlsOptions::default()
     };
-    ask_for_passwords(&server, Tls::new(&options).expect("files that fit"));
+    ask_for_passwords(&server, Tls::new(&options).expect("valid TLS files"));
 
     let paths = [["--cacert", &ca], ["--cert", &cert], ["--key", &key]].concat();
     let user = ["--user", "root:secret"];
@@ -138,7 +136,7 @@ fn every_load_through_closed_doors(subject: Subject) {
     let all = [&paths[..], &user[..], &leases[..]].concat();
     assert!(bench(&server, "expire", &all).contains("all 5 keys gone"));
 
-    for (flags, said) in [
+    for (flags, expected_error) in [
         (&user[..], "invalid peer certificate"),
         (
             &[&user[..], &["--cacert", &ca]].concat(),
@@ -155,15 +153,15 @@ fn every_load_through_closed_doors(subject: Subject) {
         let outcome = try_bench(&server, "put", flags);
         assert_eq!(outcome.code, Some(1), "{flags:?}: {}", outcome.stdout);
         assert!(
-            outcome.stderr.contains(said),
+            outcome.stderr.contains(expected_error),
             "{flags:?}: {}",
             outcome.stderr
         );
     }
-    fs::remove_dir_all(&folder).expect("the folder is ours");
+    fs::remove_dir_all(&folder).expect("the directory exists");
 }
 
-/// Makes the user `root` with the password `secret`, and authentication a must.
+/// Creates the user `root` with the password `secret` first.
 fn ask_for_passwords(server: &Server, tls: Tls) {
     let mut config = Config::new([server.endpoint()]);
     config.tls = Some(tls);
@@ -193,13 +191,12 @@ fn bench(server: &Server, name: &str, flags: &[&str]) -> String {
     outcome.stdout
 }
 
-/// A server that does not hold what the load expects is found out.
 #[test]
 fn wrong_answers_end_a_run() {
     let Some(server) = Server::start(Subject::Kvorum, &[]) else {
         return;
     };
-    for (name, said) in [
+    for (name, expected_error) in [
         ("range", "a read of one key found 0 of 0"),
         ("list", "a list of 0 of 0 keys, expected 10 of 10"),
         ("txn", "a transaction on a key that exists: succeeded false"),
@@ -214,11 +211,11 @@ fn wrong_answers_end_a_run() {
         ]);
         let outcome = run(&mut command, "", LIMIT);
         assert_eq!(outcome.code, Some(1), "{name}: {}", outcome.stdout);
-        assert!(outcome.stderr.contains(said), "{name}: {}", outcome.stderr);
+        assert!(outcome.stderr.contains(expected_error), "{name}: {}", outcome.stderr);
     }
 }
 
-/// Plays scenarios with next to no data, and holds what is written against what was asked for.
+/// Runs the scenarios with minimal data and checks that the report covers each of them.
 fn play(a: Subject, b: Option<Subject>, scenarios: &str) {
     let Some(a) = a.etcd() else { return };
     let folder = new_folder();
@@ -246,9 +243,9 @@ fn play(a: Subject, b: Option<Subject>, scenarios: &str) {
         .arg("--directory")
         .arg(&folder);
     let outcome = run(&mut command, "", LIMIT);
-    let told = format!("{}\n{}", outcome.stdout, outcome.stderr);
-    assert_eq!(outcome.code, Some(0), "{told}");
-    let page = fs::read_to_string(folder.join("smoke.md")).expect("a page");
+    let output = format!("{}\n{}", outcome.stdout, outcome.stderr);
+    assert_eq!(outcome.code, Some(0), "{output}");
+    let page = fs::read_to_string(folder.join("smoke.md")).expect("an HTTP response");
     assert_eq!(outcome.stdout, page);
     let raw = fs::read_to_string(folder.join("smoke.json")).expect("raw results");
     let raw: Value = serde_json::from_str(&raw).expect("raw results are JSON");
@@ -258,11 +255,11 @@ fn play(a: Subject, b: Option<Subject>, scenarios: &str) {
         assert!(page.contains(&format!("| `{name}` |")), "{name} in {page}");
     }
     for chart in page.lines().filter_map(|line| line.strip_prefix("![")) {
-        let (_, file) = chart.split_once("](").expect("a picture");
+        let (_, file) = chart.split_once("](").expect("a Markdown image");
         let chart = fs::read_to_string(folder.join(file.trim_end_matches(')')));
         assert!(chart.expect("a chart").ends_with("</svg>\n"), "{file}");
     }
-    fs::remove_dir_all(&folder).expect("the folder is ours");
+    fs::remove_dir_all(&folder).expect("the directory exists");
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! etcd's backend file: what official servers write is read by us, what we write is taken by the
-//! official tools and served by the official server, with the same hashes.
+//! Compatibility of bbolt files: we read what official servers write, and official tools and servers accept
+//! what we write, with equal hashes.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -29,11 +29,11 @@ use serde_json::Value;
 const LIMIT: Duration = Duration::from_secs(120);
 const LEASE: i64 = 0x1234_5678_9abc;
 
-/// An official release: its server, and the folder of a release whose tools can read its files.
+/// The official release that writes a file, and the release that restores our copy of it.
 struct Release {
     server: Subject,
     etcdctl: &'static str,
-    /// Tools and server that take over the file. 3.4 has no etcdutl.
+    /// Differs from `server` for 3.4, which has no etcdutl.
     taker: Subject,
     taker_folder: &'static str,
 }
@@ -72,7 +72,7 @@ fn check(release: &Release) {
     let Some(etcdctl) = peer(release.etcdctl, "etcdctl") else {
         return;
     };
-    let (Some(taker_etcdctl), Some(etcdutl)) = (
+    let (Some(restore_etcdctl), Some(etcdutl)) = (
         peer(release.taker_folder, "etcdctl"),
         peer(release.taker_folder, "etcdutl"),
     ) else {
@@ -81,10 +81,10 @@ fn check(release: &Release) {
     let Some(mut server) = Server::start(release.server, &[]) else {
         return;
     };
-    block_on(fill(server.port())).expect("the server takes the content");
+    block_on(fill(server.port())).expect("the test data is written");
     let hash = endpoint_hash(&etcdctl, &server);
     let saved = server.data_directory().with_file_name("saved");
-    let saved_path = saved.to_str().expect("a path of ours is text");
+    let saved_path = saved.to_str().expect("a UTF-8 path");
     etcdctl_run(&etcdctl, &server, &["snapshot", "save", saved_path]);
     server.terminate();
 
@@ -100,28 +100,28 @@ fn check(release: &Release) {
     assert_eq!(file_hash(&open(&copy)), file_hash(&original));
     let status = status_of(&etcdutl, &copy);
     assert_eq!(status["hash"], u64::from(file_hash(&original)));
-    let length = copy.metadata().expect("our file").len();
+    let length = copy.metadata().expect("the file exists").len();
     assert_eq!(status["totalSize"], length, "the pages end with the file");
     let official = status_of(&etcdutl, &written);
     for field in ["hash", "revision", "totalKey"] {
         assert_eq!(status[field], official[field], "{field}");
     }
 
-    let mut restored = Server::prepare(release.taker, &[]).expect("its tools are there");
+    let mut restored = Server::prepare(release.taker, &[]).expect("the release is installed");
     restore(&etcdutl, &copy, &restored.data_directory());
     restored.launch();
     restored.wait_ready();
-    assert_eq!(endpoint_hash(&taker_etcdctl, &restored), hash);
-    // What the official server makes of our pages when it changes them is still in order.
-    block_on(fill(restored.port())).expect("the restored server takes more");
-    let hash = endpoint_hash(&taker_etcdctl, &restored);
+    assert_eq!(endpoint_hash(&restore_etcdctl, &restored), hash);
+    // The file must stay valid after the official server has modified our pages.
+    block_on(fill(restored.port())).expect("the restored server accepts writes");
+    let hash = endpoint_hash(&restore_etcdctl, &restored);
     restored.terminate();
     let changed = restored.data_directory().join("member/snap/db");
     assert_eq!(key_hash(&open(&changed)), hash);
     status_of(&etcdutl, &changed);
 }
 
-/// Trees of every form: official tools check each page, and find the same pairs.
+/// `etcdutl snapshot status` verifies every page and hashes every pair.
 #[test]
 fn official_tools_accept_every_shape() {
     let folder = new_folder();
@@ -134,7 +134,7 @@ fn official_tools_accept_every_shape() {
             let hash = write_shape(&path, &sizes);
             let status = status_of(&etcdutl, &path);
             assert_eq!(status["hash"], u64::from(hash), "{name}");
-            let length = path.metadata().expect("our file").len();
+            let length = path.metadata().expect("the file exists").len();
             assert_eq!(status["totalSize"], length, "{name}");
             assert_eq!(file_hash(&open(&path)), hash, "{name}");
         }
@@ -165,7 +165,7 @@ fn shapes() -> Vec<(&'static str, Sizes)> {
     ]
 }
 
-/// A file with these pairs in a bucket among empty ones; its hash.
+/// Fills one bucket, leaves the others empty, and returns the file's hash.
 fn write_shape(path: &Path, sizes: &Sizes) -> u32 {
     const BUCKET: &[u8] = b"alarm";
     let mut sizer = Sizer::new();
@@ -177,7 +177,7 @@ fn write_shape(path: &Path, sizes: &Sizes) -> u32 {
     }
     let layout = sizer.finish().expect("a layout");
     let output = BufWriter::new(File::create(path).expect("a new file"));
-    let mut writer = Writer::new(output, layout).expect("the disk takes it");
+    let mut writer = Writer::new(output, layout).expect("the write succeeds");
     let mut hash = 0;
     for bucket in schema::BUCKETS {
         writer.bucket(bucket).expect("names in order");
@@ -192,12 +192,12 @@ fn write_shape(path: &Path, sizes: &Sizes) -> u32 {
             hash = crc32c::crc32c_append(hash, &value);
         }
     }
-    let mut output = writer.finish().expect("the disk takes it");
-    output.flush().expect("the disk takes it");
+    let mut output = writer.finish().expect("the write succeeds");
+    output.flush().expect("the write succeeds");
     hash
 }
 
-/// Thousands of changes of all kinds, a value of many pages, a compaction in between.
+/// Writes thousands of mixed changes, including multi-page values and a compaction.
 async fn fill(port: u16) -> Result<(), Failure> {
     const PUTS_PER_TXN: usize = 100;
     let server = Connection::open(port).await?;
@@ -240,7 +240,7 @@ async fn fill(port: u16) -> Result<(), Failure> {
         };
         let put: PutResponse = server.call("etcdserverpb.KV/Put", &long).await?;
         if round == 15 {
-            // At a put: tombstones exactly at a compaction are hashed differently by releases.
+            // Compact at a put: releases disagree on how to hash tombstones at the compaction revision.
             let compact = CompactionRequest {
                 revision: put.header.unwrap_or_default().revision,
                 physical: true,
@@ -267,11 +267,10 @@ fn output(command: &mut Command) -> String {
     outcome.stdout
 }
 
-/// HashKV by the server.
 fn endpoint_hash(etcdctl: &Path, server: &Server) -> u32 {
     let text = etcdctl_run(etcdctl, server, &["-w", "json", "endpoint", "hashkv"]);
-    let answer: Value = serde_json::from_str(&text).expect("etcdctl writes JSON");
-    let hash = answer[0]["HashKV"]["hash"].as_u64().expect("a hash");
+    let response: Value = serde_json::from_str(&text).expect("etcdctl writes JSON");
+    let hash = response[0]["HashKV"]["hash"].as_u64().expect("a hash");
     u32::try_from(hash).expect("32 bits")
 }
 
@@ -289,21 +288,21 @@ fn restore(etcdutl: &Path, file: &Path, data_directory: &Path) {
 
 fn open(path: &Path) -> Reader<OsFile> {
     let file = OsVfs::default().open(path, OpenMode::Read);
-    let file = file.expect("the file is there");
+    let file = file.expect("the file exists");
     Reader::open(file).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
 fn bucket_names(reader: &Reader<OsFile>) -> Vec<Vec<u8>> {
     let mut names = Vec::new();
-    let mut buckets = reader.buckets().expect("readable");
-    while let Some(bucket) = buckets.next().expect("readable") {
+    let mut buckets = reader.buckets().expect("a readable database");
+    while let Some(bucket) = buckets.next().expect("a readable database") {
         names.push(bucket.name().to_vec());
     }
     names
 }
 
-/// HashKV at the newest revision, from what is in the file: changes up to the last compaction count
-/// only if no later one hides them.
+/// Computes HashKV at the latest revision. Changes up to the last compaction count only if they have not been
+/// superseded.
 fn key_hash(reader: &Reader<OsFile>) -> u32 {
     let mut newest = BTreeMap::new();
     each_pair(reader, schema::KEY, |key, value| {
@@ -318,7 +317,7 @@ fn key_hash(reader: &Reader<OsFile>) -> u32 {
             compacted = RevisionKey::decode(value).expect("a revision").main;
         }
     });
-    assert!(compacted > 0, "compacted while it was filled");
+    assert!(compacted > 0, "the history must include a compaction");
     let mut hash = crc32c::crc32c(schema::KEY);
     each_pair(reader, schema::KEY, |key, value| {
         let revision = RevisionKey::decode(key).expect("a revision");
@@ -332,23 +331,23 @@ fn key_hash(reader: &Reader<OsFile>) -> u32 {
     hash
 }
 
-fn each_pair(reader: &Reader<OsFile>, bucket: &[u8], mut take: impl FnMut(&[u8], &[u8])) {
-    let bucket = reader.bucket(bucket).expect("readable");
-    let bucket = bucket.expect("every file has it");
-    let mut pairs = reader.pairs(&bucket).expect("readable");
-    while let Some((key, value)) = pairs.next().expect("readable") {
-        take(key, value);
+fn each_pair(reader: &Reader<OsFile>, bucket: &[u8], mut visit: impl FnMut(&[u8], &[u8])) {
+    let bucket = reader.bucket(bucket).expect("a readable database");
+    let bucket = bucket.expect("the bucket exists");
+    let mut pairs = reader.pairs(&bucket).expect("a readable database");
+    while let Some((key, value)) = pairs.next().expect("a readable database") {
+        visit(key, value);
     }
 }
 
 /// The hash that `snapshot status` shows: all buckets, with their names.
 fn file_hash(reader: &Reader<OsFile>) -> u32 {
     let mut hash = 0;
-    let mut buckets = reader.buckets().expect("readable");
-    while let Some(bucket) = buckets.next().expect("readable") {
+    let mut buckets = reader.buckets().expect("a readable database");
+    while let Some(bucket) = buckets.next().expect("a readable database") {
         hash = crc32c::crc32c_append(hash, bucket.name());
-        let mut pairs = reader.pairs(&bucket).expect("readable");
-        while let Some((key, value)) = pairs.next().expect("readable") {
+        let mut pairs = reader.pairs(&bucket).expect("a readable database");
+        while let Some((key, value)) = pairs.next().expect("a readable database") {
             hash = crc32c::crc32c_append(hash, key);
             hash = crc32c::crc32c_append(hash, value);
         }
@@ -362,18 +361,18 @@ fn copy_file(original: &Reader<OsFile>, path: &Path) {
         Item::Bucket(name) => sizer.bucket(name).expect("names in order"),
         Item::Pair(key, value) => sizer.pair(key.len(), value.len()).expect("pairs in order"),
     })
-    .expect("readable");
+    .expect("a readable database");
     let layout = sizer.finish().expect("a layout");
     let output = BufWriter::new(File::create(path).expect("a new file"));
-    let mut writer = Writer::new(output, layout).expect("the disk takes it");
+    let mut writer = Writer::new(output, layout).expect("the write succeeds");
     each(original, |item| match item {
         Item::Bucket(name) => writer.bucket(name).expect("names in order"),
         Item::Pair(key, value) => writer.pair(key, value).expect("pairs in order"),
     })
-    .expect("readable");
-    let mut output = writer.finish().expect("the disk takes it");
-    output.flush().expect("the disk takes it");
-    let length = path.metadata().expect("our file").len();
+    .expect("a readable database");
+    let mut output = writer.finish().expect("the write succeeds");
+    output.flush().expect("the write succeeds");
+    let length = path.metadata().expect("the file exists").len();
     assert_eq!(length, layout.file_bytes());
 }
 
@@ -382,13 +381,13 @@ enum Item<'a> {
     Pair(&'a [u8], &'a [u8]),
 }
 
-fn each(reader: &Reader<OsFile>, mut take: impl FnMut(Item<'_>)) -> Result<(), ReadError> {
+fn each(reader: &Reader<OsFile>, mut visit: impl FnMut(Item<'_>)) -> Result<(), ReadError> {
     let mut buckets = reader.buckets()?;
     while let Some(bucket) = buckets.next()? {
-        take(Item::Bucket(bucket.name()));
+        visit(Item::Bucket(bucket.name()));
         let mut pairs = reader.pairs(&bucket)?;
         while let Some((key, value)) = pairs.next()? {
-            take(Item::Pair(key, value));
+            visit(Item::Pair(key, value));
         }
     }
     Ok(())

@@ -19,7 +19,6 @@ on_each_server!(
     a_unix_socket_is_a_file_in_the_working_folder,
 );
 
-/// Runs the server with `arguments` to its end.
 fn etcd(subject: Subject, arguments: &[&str], environment: &[(&str, &str)]) -> Option<Outcome> {
     let folder = new_folder();
     let mut command = Command::new(subject.etcd()?);
@@ -91,7 +90,8 @@ fn mistakes_end_with_the_usual_code_and_name_the_culprit(subject: Subject) {
     }
 }
 
-/// Starts a member with exactly these settings in a folder of its own and fetches its version.
+/// Starts a member in a new directory. Returns its log lines, followed by `file: NAME` for each file it
+/// created.
 fn starts(
     subject: Subject,
     port: u16,
@@ -112,12 +112,12 @@ fn starts(
         process.lines().join("\n")
     );
     if port != 0 {
-        assert_eq!(get(port, "/version").expect("a page").status, 200);
+        assert_eq!(get(port, "/version").expect("an HTTP response").status, 200);
     }
-    let mut seen = process.lines();
-    seen.extend(
+    let mut output = process.lines();
+    output.extend(
         std::fs::read_dir(&folder)
-            .expect("the folder")
+            .expect("the directory exists")
             .filter_map(|entry| {
                 Some(format!(
                     "file: {}",
@@ -127,7 +127,7 @@ fn starts(
     );
     drop(process);
     let _ = std::fs::remove_dir_all(folder);
-    Some(seen)
+    Some(output)
 }
 
 fn flags_are_taken_in_every_spelling(subject: Subject) {
@@ -146,10 +146,10 @@ fn flags_are_taken_in_every_spelling(subject: Subject) {
         "--unsafe-no-fsync".to_owned(),
         "-pre-vote".to_owned(),
     ];
-    let Some(seen) = starts(subject, port, &arguments, &[]) else {
+    let Some(observed) = starts(subject, port, &arguments, &[]) else {
         return;
     };
-    assert!(seen.iter().any(|line| line == "file: here"), "{seen:?}");
+    assert!(observed.iter().any(|line| line == "file: here"), "{observed:?}");
 }
 
 fn settings_come_from_the_environment(subject: Subject) {
@@ -166,24 +166,24 @@ fn settings_come_from_the_environment(subject: Subject) {
         ("ETCD_UNSUPPORTED_ARCH", "amd64".to_owned()),
         ("ETCD_VERIFY", "all".to_owned()),
     ];
-    let Some(seen) = starts(subject, port, &[], &environment) else {
+    let Some(observed) = starts(subject, port, &[], &environment) else {
         return;
     };
     assert!(
-        seen.iter().any(|line| line == "file: from-environment"),
-        "{seen:?}"
+        observed.iter().any(|line| line == "file: from-environment"),
+        "{observed:?}"
     );
     for (text, variable) in [
         ("recognized and used environment variable", "ETCD_NAME"),
         ("unrecognized environment variable", "ETCD_NO_SUCH_SETTING"),
     ] {
-        let logged = seen
+        let logged = observed
             .iter()
             .any(|line| line.contains(text) && line.contains(variable));
         assert!(
             logged,
             "{text} {variable} is not among\n{}",
-            seen.join("\n")
+            observed.join("\n")
         );
     }
 }
@@ -198,13 +198,13 @@ fn a_unix_socket_is_a_file_in_the_working_folder(subject: Subject) {
         "--listen-peer-urls".to_owned(),
         "http://127.0.0.1:0".to_owned(),
     ];
-    let Some(seen) = starts(subject, 0, &arguments, &[]) else {
+    let Some(observed) = starts(subject, 0, &arguments, &[]) else {
         return;
     };
     for file in ["file: localhost:23790", "file: default.etcd"] {
         assert!(
-            seen.iter().any(|line| line == file),
-            "{file} is not among {seen:?}"
+            observed.iter().any(|line| line == file),
+            "{file} is not among {observed:?}"
         );
     }
 }

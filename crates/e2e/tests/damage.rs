@@ -1,5 +1,5 @@
-//! A damaged data directory: the server says which file and what is wrong with it, ends, and
-//! leaves everything as it was. Only the end of the log that a crash has torn is repaired.
+//! On a damaged data directory, the server names the file and the problem, exits, and modifies nothing. Only
+//! a torn WAL tail is repaired.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt as _;
@@ -16,28 +16,28 @@ use kvorum_proto::etcdserverpb::{PutRequest, PutResponse};
 use serde_json::Value;
 
 const LIMIT: Duration = Duration::from_secs(120);
-/// Size of a disk sector, by which a torn write is known.
+/// Torn writes are detected per disk sector.
 const SECTOR: usize = 512;
-/// More than half of a log file needs, at 1 MiB for each put.
+/// Upper bound on the 1 MiB puts needed to reach a third WAL file.
 const LARGE_PUTS_MAX: u32 = 200;
 
 fn start(flags: &[&str]) -> Server {
-    Server::start(Subject::Kvorum, flags).expect("ours is always there")
+    Server::start(Subject::Kvorum, flags).expect("Kvorum is built")
 }
 
 fn put(server: &Server, puts: impl IntoIterator<Item = (String, Bytes)>) {
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("connects");
+        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
         for (key, value) in puts {
             let request = PutRequest {
                 key: key.into(),
                 value,
                 ..PutRequest::default()
             };
-            let answer = connection
+            let response = connection
                 .call::<PutResponse>("etcdserverpb.KV/Put", &request)
                 .await;
-            answer.expect("put");
+            response.expect("put");
         }
     });
 }
@@ -50,8 +50,7 @@ fn fill(server: &Server, keys: std::ops::Range<u32>) {
     );
 }
 
-/// Starts a server on the damaged directory. It must end with code 1, a JSON line of level fatal
-/// on standard error that contains all of `words`, and a directory as it was.
+/// Expects exit code 1, one fatal JSON log line containing all of `words`, and an unchanged directory.
 fn check_refused(server: &Server, words: &[&str]) {
     let before = folder::print(&server.data_directory());
     let Outcome { code, stderr, .. } = run(&mut server.command(server.port()), "", LIMIT);
@@ -61,12 +60,12 @@ fn check_refused(server: &Server, words: &[&str]) {
         .map(|line| line.expect("every line is a JSON object"))
         .filter(|line| line["level"] == "fatal")
         .collect();
-    assert_eq!(fatal.len(), 1, "one line says why: {stderr}");
+    assert_eq!(fatal.len(), 1, "expected one fatal line: {stderr}");
     let reason = fatal[0]["error"].as_str().unwrap_or_default();
     for word in words {
         assert!(reason.contains(word), "no {word:?} in {reason:?}");
     }
-    assert_eq!(before, folder::print(&server.data_directory()), "changed");
+    assert_eq!(before, folder::print(&server.data_directory()), "the data directory was modified");
 }
 
 fn name(path: &Path) -> String {
@@ -76,20 +75,19 @@ fn name(path: &Path) -> String {
         .into_owned()
 }
 
-fn find(bytes: &[u8], what: &[u8]) -> usize {
-    let mut windows = bytes.windows(what.len());
+fn find(bytes: &[u8], needle: &[u8]) -> usize {
+    let mut windows = bytes.windows(needle.len());
     windows
-        .position(|window| window == what)
-        .expect("it was written")
+        .position(|window| window == needle)
+        .expect("the bytes are present")
 }
 
 fn write_at(path: &Path, offset: usize, bytes: &[u8]) {
     let file = OpenOptions::new().write(true).open(path);
     let written = file.and_then(|file| file.write_all_at(bytes, offset as u64));
-    written.expect("the log can be written");
+    written.expect("the WAL is writable");
 }
 
-/// Where the last written byte stands, one past it.
 fn written(bytes: &[u8]) -> usize {
     let last = bytes.iter().rposition(|byte| *byte != 0);
     last.expect("not empty") + 1
@@ -101,7 +99,7 @@ fn flipped_bit_in_front_of_valid_records_is_refused_with_its_place() {
     fill(&server, 0..20);
     server.kill();
     let path = server.last_wal();
-    let bytes = fs::read(&path).expect("the log can be read");
+    let bytes = fs::read(&path).expect("the WAL is readable");
     let at = find(&bytes, b"key-7.");
     write_at(&path, at, &[bytes[at] ^ 0x10]);
     check_refused(&server, &[&name(&path), "at offset ", "crc mismatch"]);
@@ -110,12 +108,11 @@ fn flipped_bit_in_front_of_valid_records_is_refused_with_its_place() {
         offset <= at && at < offset + 400,
         "offset {offset} is not the record around {at}"
     );
-    // The damage undone, everything is there again.
+    // The server starts once the bit is restored.
     write_at(&path, at, &[bytes[at]]);
     server.restart();
 }
 
-/// The offset that a refused start names.
 fn offset_named(server: &Server) -> usize {
     let Outcome { stderr, .. } = run(&mut server.command(server.port()), "", LIMIT);
     let (_, rest) = stderr.split_once("at offset ").expect("an offset");
@@ -125,9 +122,9 @@ fn offset_named(server: &Server) -> usize {
         .expect("a number")
 }
 
-/// The log's files, oldest first.
+/// Oldest first.
 fn log_files(server: &Server) -> Vec<PathBuf> {
-    let list = fs::read_dir(server.data_directory().join("member/wal")).expect("the log");
+    let list = fs::read_dir(server.data_directory().join("member/wal")).expect("the WAL directory");
     let paths = list.map(|entry| entry.expect("an entry").path());
     let mut files: Vec<_> = paths
         .filter(|path| path.extension().is_some_and(|extension| extension == "wal"))
@@ -149,7 +146,7 @@ fn missing_and_shortened_files_in_the_middle_are_refused_by_name() {
     server.kill();
     let files = log_files(&server);
     let [first, middle, last, ..] = &files[..] else {
-        panic!("{files:?} are too few files");
+        panic!("too few WAL files: {files:?}");
     };
 
     let elsewhere = server.data_directory().with_extension("taken-out");
@@ -157,12 +154,12 @@ fn missing_and_shortened_files_in_the_middle_are_refused_by_name() {
     check_refused(&server, &["missing between", &name(first), &name(last)]);
     fs::rename(&elsewhere, middle).expect("the file can be moved");
 
-    let bytes = fs::read(middle).expect("the log can be read");
+    let bytes = fs::read(middle).expect("the WAL is readable");
     for length in [bytes.len() - 1000, bytes.len() / 2 / 8 * 8] {
-        let file = OpenOptions::new().write(true).open(middle).expect("opens");
-        file.set_len(length as u64).expect("it can be shortened");
+        let file = OpenOptions::new().write(true).open(middle).expect("open succeeds");
+        file.set_len(length as u64).expect("the file is writable");
         check_refused(&server, &[&name(middle), "at offset "]);
-        fs::write(middle, &bytes).expect("it can be written back");
+        fs::write(middle, &bytes).expect("the file is writable");
     }
     server.restart();
 }
@@ -175,10 +172,10 @@ fn torn_end_is_repaired_logged_and_kept_as_a_copy() {
     put(&server, [("torn".to_owned(), large)]);
     server.kill();
     let path = server.last_wal();
-    let bytes = fs::read(&path).expect("the log can be read");
+    let bytes = fs::read(&path).expect("the WAL is readable");
     let from = (find(&bytes, b"torn") / SECTOR + 10) * SECTOR;
     write_at(&path, from, &vec![0; written(&bytes) - from]);
-    let torn = fs::read(&path).expect("the log can be read");
+    let torn = fs::read(&path).expect("the WAL is readable");
 
     server.restart();
     let log = server.log();
@@ -201,10 +198,10 @@ fn torn_end_is_repaired_logged_and_kept_as_a_copy() {
     );
     let copy = PathBuf::from(repair["copy"].as_str().expect("a copy"));
     assert_eq!(copy, path.with_extension("wal.broken"));
-    let copied = fs::read(&copy).expect("the copy is there");
-    assert!(copied == torn, "the copy is the file as it was");
-    let now = fs::read(&path).expect("the log can be read");
-    assert!(now[..offset] == bytes[..offset], "what was whole stays");
+    let copied = fs::read(&copy).expect("the backup exists");
+    assert!(copied == torn, "the backup differs from the torn file");
+    let now = fs::read(&path).expect("the WAL is readable");
+    assert!(now[..offset] == bytes[..offset], "intact records were modified");
 }
 
 #[test]
@@ -213,14 +210,14 @@ fn newer_format_is_refused_by_its_number() {
     fill(&server, 0..3);
     server.kill();
     let path = server.data_directory().join("member/state/format");
-    let now = fs::read_to_string(&path).expect("the format is written down");
-    fs::write(&path, "kvorum-state 9999\n").expect("it can be written");
+    let now = fs::read_to_string(&path).expect("the format file exists");
+    fs::write(&path, "kvorum-state 9999\n").expect("the file is writable");
     check_refused(
         &server,
         &["member/state/format", "format 9999", "newer release"],
     );
-    fs::write(&path, "rubbish\n").expect("it can be written");
+    fs::write(&path, "rubbish\n").expect("the file is writable");
     check_refused(&server, &["member/state/format", "names no format"]);
-    fs::write(&path, now).expect("it can be written");
+    fs::write(&path, now).expect("the file is writable");
     server.restart();
 }

@@ -1,5 +1,4 @@
-//! Where ours is not as official etcd, on purpose or because it is not there yet. `COMPAT.md` has a
-//! row for each, with the reason.
+//! Known differences from official etcd. `COMPAT.md` lists each one with its reason.
 
 use std::fs;
 use std::process::Command;
@@ -15,10 +14,10 @@ use kvorum_proto::etcdserverpb::{
     HashResponse, LeaseGrantRequest, LeaseGrantResponse, PutRequest, PutResponse,
 };
 
-/// Pages of features that are not there.
+/// Paths that are not served by default.
 const MISSING_PAGES: [&str; 4] = ["/v2/keys", "/debug/pprof/", "/debug/requests", "/members"];
 
-/// Metrics of what this release does not do; they stay at zero whatever happens.
+/// Metrics for work that Kvorum does not do.
 const STILL_METRICS: [&str; 17] = [
     "etcd_debugging_disk_backend_commit_rebalance_duration_seconds_count",
     "etcd_debugging_disk_backend_commit_spill_duration_seconds_count",
@@ -40,7 +39,7 @@ const STILL_METRICS: [&str; 17] = [
 ];
 
 fn ours(flags: &[&str]) -> Server {
-    Server::start(Subject::Kvorum, flags).expect("ours can always be had")
+    Server::start(Subject::Kvorum, flags).expect("Kvorum is built")
 }
 
 async fn put(connection: &Connection, key: &'static str) {
@@ -49,8 +48,8 @@ async fn put(connection: &Connection, key: &'static str) {
         value: "value".into(),
         ..PutRequest::default()
     };
-    let answer = connection.call("etcdserverpb.KV/Put", &request).await;
-    answer.map(|_: PutResponse| ()).expect("put");
+    let response = connection.call("etcdserverpb.KV/Put", &request).await;
+    response.map(|_: PutResponse| ()).expect("put");
 }
 
 async fn hash_kv(connection: &Connection) -> HashKvResponse {
@@ -67,7 +66,7 @@ async fn hash_kv(connection: &Connection) -> HashKvResponse {
 fn pages_that_are_missing_are_not_found() {
     let server = ours(&[]);
     for path in MISSING_PAGES {
-        let page = get(server.port(), path).expect("a page");
+        let page = get(server.port(), path).expect("an HTTP response");
         assert_eq!((page.status, page.body.trim()), (404, "404 page not found"));
     }
 }
@@ -81,7 +80,7 @@ fn the_log_leaves_out_what_only_official_etcd_writes() {
         assert!(value.get("stacktrace").is_none(), "{line}");
         assert!(!line.contains("server on single port"), "{line}");
     }
-    let binary = Subject::Kvorum.etcd().expect("ours can always be had");
+    let binary = Subject::Kvorum.etcd().expect("Kvorum is built");
     let mut command = Command::new(binary);
     let refused = run(
         command.arg("--heartbeat-interval=0"),
@@ -89,19 +88,19 @@ fn the_log_leaves_out_what_only_official_etcd_writes() {
         Duration::from_secs(60),
     );
     assert_eq!(refused.code, Some(1));
-    let said = refused.stderr.matches("failed to verify flags").count();
-    assert_eq!(said, 1, "{}", refused.stderr);
+    let occurrences = refused.stderr.matches("failed to verify flags").count();
+    assert_eq!(occurrences, 1, "{}", refused.stderr);
 }
 
 #[test]
 fn kvorum_names_its_own_version_beside_that_of_etcd() {
     let server = ours(&[]);
-    let page = get(server.port(), "/version").expect("a page");
+    let page = get(server.port(), "/version").expect("an HTTP response");
     let version: serde_json::Value = serde_json::from_str(&page.body).expect("JSON");
     let own = version["kvorum"].as_str().expect("our own version");
-    let metrics = get(server.port(), "/metrics").expect("a page").body;
+    let metrics = get(server.port(), "/metrics").expect("an HTTP response").body;
     assert!(metrics.contains(&format!("kvorum_build_info{{version=\"{own}\"}} 1\n")));
-    let binary = Subject::Kvorum.etcd().expect("ours can always be had");
+    let binary = Subject::Kvorum.etcd().expect("Kvorum is built");
     let limit = Duration::from_secs(60);
     let printed = run(Command::new(binary).arg("--version"), "", limit);
     assert_eq!(
@@ -114,7 +113,7 @@ fn kvorum_names_its_own_version_beside_that_of_etcd() {
 fn the_whole_hash_covers_the_keys_alone() {
     let server = ours(&[]);
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("connects");
+        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
         put(&connection, "a").await;
         let grant = LeaseGrantRequest { ttl: 100, id: 7 };
         let granted = connection
@@ -133,7 +132,7 @@ fn the_whole_hash_covers_the_keys_alone() {
 fn metrics_of_what_is_not_done_stay_at_zero() {
     let server = ours(&[]);
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("connects");
+        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
         put(&connection, "a").await;
         put(&connection, "a").await;
         let compact = CompactionRequest {
@@ -143,7 +142,7 @@ fn metrics_of_what_is_not_done_stay_at_zero() {
         let compacted = connection.call("etcdserverpb.KV/Compact", &compact).await;
         compacted.map(|_: CompactionResponse| ()).expect("compact");
     });
-    let now = samples(&get(server.port(), "/metrics").expect("a page").body);
+    let now = samples(&get(server.port(), "/metrics").expect("an HTTP response").body);
     for name in STILL_METRICS {
         assert_eq!(now.get(name), Some(&0.0), "{name}");
     }
@@ -159,7 +158,7 @@ fn official_etcd_takes_our_data_directory_over_and_gives_it_back() {
         "a copy of member/snap/db must fail rather than be empty"
     );
     let before = block_on(async {
-        let connection = Connection::open(ours.port()).await.expect("connects");
+        let connection = Connection::open(ours.port()).await.expect("the server accepts connections");
         put(&connection, "a").await;
         put(&connection, "b").await;
         hash_kv(&connection).await
@@ -169,24 +168,24 @@ fn official_etcd_takes_our_data_directory_over_and_gives_it_back() {
     let Some(mut official) = Server::prepare(Subject::Official371, &[]) else {
         return;
     };
-    fs::rename(&folder, official.data_directory()).expect("a folder can be renamed");
+    fs::rename(&folder, official.data_directory()).expect("the directory is renamed");
     official.launch();
     official.wait_ready();
     let after = block_on(async {
-        let connection = Connection::open(official.port()).await.expect("connects");
+        let connection = Connection::open(official.port()).await.expect("the server accepts connections");
         hash_kv(&connection).await
     });
     let shown = |hash: &HashKvResponse| (hash.hash, hash.hash_revision, hash.compact_revision);
     assert_eq!(shown(&before), shown(&after));
     official.terminate();
 
-    fs::rename(official.data_directory(), &folder).expect("a folder can be renamed");
+    fs::rename(official.data_directory(), &folder).expect("the directory is renamed");
     ours.launch();
     ours.wait_ready();
     let back = block_on(async {
-        let connection = Connection::open(ours.port()).await.expect("connects");
+        let connection = Connection::open(ours.port()).await.expect("the server accepts connections");
         hash_kv(&connection).await
     });
     assert_eq!(shown(&back), shown(&after));
-    assert!(!folder.join("member/snap").exists(), "it is kept elsewhere");
+    assert!(!folder.join("member/snap").exists(), "member/snap must be moved aside");
 }

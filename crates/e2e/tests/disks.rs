@@ -1,4 +1,4 @@
-//! The disks that people give to a member: folders made beforehand, mount points, small ones, and full ones.
+//! Disk setups: existing directories, mount points, and small or full disks.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, symlink};
@@ -18,7 +18,6 @@ use kvorum_proto::etcdserverpb::{
 
 on_each_server!(log_goes_into_the_directory_that_is_given);
 
-/// Time between two questions.
 const PAUSE: Duration = Duration::from_millis(50);
 
 fn refused() -> Failure {
@@ -28,19 +27,19 @@ fn refused() -> Failure {
     }
 }
 
-async fn connect(cluster: &Cluster, place: usize) -> Connection {
-    let connection = Connection::open(cluster.client_port(place)).await;
-    connection.expect("connects")
+async fn connect(cluster: &Cluster, member: usize) -> Connection {
+    let connection = Connection::open(cluster.client_port(member)).await;
+    connection.expect("the server accepts connections")
 }
 
-/// Starts a member with its log there, and once more after a kill. `make` is given the path, and `check` in the end.
-fn check_log_directory(subject: Subject, make: impl FnOnce(&Path), check: impl FnOnce(&Path)) {
+/// Starts and kills a member with `--wal-dir` twice. `set_up` gets the path before that, `check` afterwards.
+fn check_log_directory(subject: Subject, set_up: impl FnOnce(&Path), check: impl FnOnce(&Path)) {
     let Some(mut cluster) = Cluster::prepare(&[subject], &[]) else {
         return;
     };
-    let log = cluster.folder().join("log");
-    make(&log);
-    cluster.add_flags(0, &["--wal-dir", &log.display().to_string()]);
+    let wal_dir = cluster.folder().join("log");
+    set_up(&wal_dir);
+    cluster.add_flags(0, &["--wal-dir", &wal_dir.display().to_string()]);
     for revision in 2..=3 {
         cluster.launch(0);
         cluster.wait_ready(0);
@@ -50,11 +49,11 @@ fn check_log_directory(subject: Subject, make: impl FnOnce(&Path), check: impl F
         });
         cluster.kill(0);
     }
-    check(&log);
+    check(&wal_dir);
 }
 
 fn log_goes_into_the_directory_that_is_given(subject: Subject) {
-    let make = |path: &Path| fs::create_dir_all(path).expect("a folder");
+    let make = |path: &Path| fs::create_dir_all(path).expect("a directory");
     let link = |path: &Path| symlink("volume", path).expect("a link");
     let check = |make: &dyn Fn(&Path)| check_log_directory(subject, make, |_| ());
     check(&make);
@@ -63,16 +62,16 @@ fn log_goes_into_the_directory_that_is_given(subject: Subject) {
         make(&log.with_file_name("volume"));
         link(log);
     });
-    // Nothing is there yet, or a link to nothing.
+    // A missing directory, then a dangling symlink.
     check(&|_| ());
     check(&link);
 }
 
-/// Official members replace a link by a folder of their own, and empty every other folder.
+/// Official members replace a symlink with a directory and delete existing contents.
 #[test]
 fn log_leaves_links_and_other_files_as_they_are() {
     let make = |log: &Path| {
-        fs::create_dir_all(log.with_file_name("volume").join("lost+found")).expect("a folder");
+        fs::create_dir_all(log.with_file_name("volume").join("lost+found")).expect("a directory");
         symlink("volume", log).expect("a link");
     };
     check_log_directory(Subject::Kvorum, make, |log| {
@@ -83,23 +82,24 @@ fn log_leaves_links_and_other_files_as_they_are() {
 
 #[test]
 fn member_directories_made_beforehand_are_used() {
-    for below in ["member", "member/wal"] {
-        let mut cluster = Cluster::prepare(&[Subject::Kvorum], &[]).expect("ours is always there");
-        fs::create_dir_all(cluster.data_directory(0).join(below)).expect("a folder");
+    for subdirectory in ["member", "member/wal"] {
+        let mut cluster = Cluster::prepare(&[Subject::Kvorum], &[]).expect("Kvorum is built");
+        fs::create_dir_all(cluster.data_directory(0).join(subdirectory)).expect("a directory");
         cluster.launch(0);
         cluster.wait_ready(0);
     }
 }
 
-/// A member whose folder `below` its own one is a file system of this kind; none where this machine cannot have one.
-fn on_tmpfs(test: &str, below: &str, options: &str, flags: &[&str]) -> Option<Cluster> {
+/// Mounts a tmpfs on `subdirectory` of the data directory. Returns `None` if mount namespaces are
+/// unavailable.
+fn on_tmpfs(test: &str, subdirectory: &str, options: &str, flags: &[&str]) -> Option<Cluster> {
     let allowed = Command::new("unshare").args(["--mount", "true"]).status();
     if !allowed.is_ok_and(|it| it.success()) {
         skip(test, "needs a mount namespace");
         return None;
     }
     let mut cluster = Cluster::prepare(&[Subject::Kvorum], flags)?;
-    let folder = cluster.data_directory(0).join(below);
+    let folder = cluster.data_directory(0).join(subdirectory);
     let folder = folder.display();
     let script = format!(
         "mkdir -p {folder} && mount -t tmpfs -o {options},mode=700 tmpfs {folder} && exec \"$0\" \"$@\""
@@ -110,26 +110,24 @@ fn on_tmpfs(test: &str, below: &str, options: &str, flags: &[&str]) -> Option<Cl
     Some(cluster)
 }
 
-/// A folder of a member as the member sees it.
-fn inside(cluster: &Cluster, below: &str) -> PathBuf {
-    let folder = cluster.data_directory(0).join(below);
+fn inside(cluster: &Cluster, subdirectory: &str) -> PathBuf {
+    let folder = cluster.data_directory(0).join(subdirectory);
     let folder = folder.strip_prefix("/").expect("an absolute path");
     PathBuf::from(format!("/proc/{}/root", cluster.pid(0))).join(folder)
 }
 
 #[test]
 fn log_may_be_a_mount_point() {
-    let test = "log_may_be_a_mount_point";
+    let test = "wal_directory_may_be_a_mount_point";
     let Some(cluster) = on_tmpfs(test, "member/wal", "size=100M", &[]) else {
         return;
     };
-    let files = fs::read_dir(inside(&cluster, "member/wal")).expect("the log");
+    let files = fs::read_dir(inside(&cluster, "member/wal")).expect("the WAL directory");
     assert!(files.count() > 0);
 }
 
-/// What files really take.
 fn taken_bytes(folder: &Path) -> u64 {
-    let entries = fs::read_dir(folder).expect("a folder");
+    let entries = fs::read_dir(folder).expect("a directory");
     let taken = entries.map(|entry| {
         let path = entry.expect("an entry").path();
         let bytes = path.metadata().map_or(0, |it| it.blocks() * 512);
@@ -138,12 +136,12 @@ fn taken_bytes(folder: &Path) -> u64 {
     taken.sum()
 }
 
-/// A stopped official member has 62 MiB, and one that runs twice as much.
+/// An official member uses 62 MiB when stopped, and twice that when running.
 const NEW_MEMBER_BYTES_MAX: u64 = 62 << 20;
 
 #[test]
 fn new_member_takes_little_space() {
-    let mut cluster = Cluster::prepare(&[Subject::Kvorum], &[]).expect("ours is always there");
+    let mut cluster = Cluster::prepare(&[Subject::Kvorum], &[]).expect("Kvorum is built");
     cluster.launch(0);
     cluster.wait_ready(0);
     block_on(async {
@@ -153,7 +151,7 @@ fn new_member_takes_little_space() {
             .await
             .expect("put");
     });
-    // The reserve is there.
+    // Include the reserve file in the measurement.
     cluster.wait("reserve", || {
         (metric(&cluster, RESERVE) > 0.0).then_some(())
     });
@@ -164,17 +162,17 @@ fn new_member_takes_little_space() {
 const RESERVE: &str = "kvorum_disk_reserve_bytes";
 
 fn metric(cluster: &Cluster, name: &str) -> f64 {
-    let page = get(cluster.client_port(0), "/metrics").expect("a page");
+    let page = get(cluster.client_port(0), "/metrics").expect("an HTTP response");
     samples(&page.body)[name]
 }
 
-/// Of this size each, one after the other, and each replaces the one before.
+/// Number of puts and value size. All puts overwrite the same key.
 const SMALL_DISK_PUTS: (usize, usize) = (3_000, 32 << 10);
 
-/// A member on a disk on which official etcd just starts.
+/// 64 MiB is barely enough for official etcd to start.
 #[test]
 fn small_disk_takes_more_writes_than_it_could_hold() {
-    let test = "small_disk_takes_more_writes_than_it_could_hold";
+    let test = "small_disk_reclaims_space_under_sustained_writes";
     let Some(cluster) = on_tmpfs(test, "", "size=64M", &[]) else {
         return;
     };
@@ -185,7 +183,7 @@ fn small_disk_takes_more_writes_than_it_could_hold() {
             let revision = loop {
                 match connection.put_bytes("k", bytes).await {
                     Ok(revision) => break revision,
-                    // Faster than old files of the log go.
+                    // Writes can outpace the removal of old WAL files.
                     Err(failure) => assert_eq!(failure, refused()),
                 }
                 wait_alarms(&connection, 0).await;
@@ -231,7 +229,6 @@ async fn alarms(connection: &Connection) -> usize {
     response.alarms.len()
 }
 
-/// Waits until there are so many alarms.
 async fn wait_alarms(connection: &Connection, count: usize) {
     while alarms(connection).await != count {
         tokio::time::sleep(PAUSE).await;
@@ -240,8 +237,8 @@ async fn wait_alarms(connection: &Connection, count: usize) {
 
 #[test]
 fn disk_without_inodes_refuses_writes_and_comes_back() {
-    let test = "disk_without_inodes_refuses_writes_and_comes_back";
-    // A checkpoint all the time needs new files all the time.
+    let test = "inode_exhaustion_blocks_writes_until_inodes_are_freed";
+    // Frequent checkpoints keep creating files.
     let flags = [
         "--experimental-kvorum-checkpoint-pause=100ms",
         "--snapshot-count=10",
@@ -250,7 +247,7 @@ fn disk_without_inodes_refuses_writes_and_comes_back() {
         return;
     };
     let folder = inside(&cluster, "other");
-    fs::create_dir(&folder).expect("a folder");
+    fs::create_dir(&folder).expect("a directory");
     block_on(async {
         let connection = connect(&cluster, 0).await;
         for _ in 0..100 {
@@ -261,7 +258,7 @@ fn disk_without_inodes_refuses_writes_and_comes_back() {
         assert!(files.count() > 100);
         wait_alarms(&connection, 1).await;
         assert_eq!(connection.put_bytes("k", 1).await, Err(refused()));
-        // Reads and deletes go on.
+        // Reads and deletes still work.
         let range = RangeRequest {
             key: "k".into(),
             ..RangeRequest::default()
@@ -270,16 +267,16 @@ fn disk_without_inodes_refuses_writes_and_comes_back() {
         assert_eq!(read.await.expect("range").count, 1);
         let revision = delete_all(&connection).await;
         compact(&connection, revision).await;
-        let tells = "out of inodes";
-        assert!(cluster.logs(0, tells, Duration::from_secs(60)), "{tells}");
+        let message = "out of inodes";
+        assert!(cluster.logs(0, message, Duration::from_secs(60)), "{message}");
 
-        fs::remove_dir_all(&folder).expect("it is there");
+        fs::remove_dir_all(&folder).expect("the binary is installed");
         wait_alarms(&connection, 0).await;
         connection.put_bytes("k", 1).await.expect("put");
     });
 }
 
-/// 13 pages of 4 KiB: what test suites of etcd use.
+/// 13 pages of 4 KiB, as in etcd's own tests.
 const QUOTA: &str = "--quota-backend-bytes=53248";
 
 #[test]
@@ -302,13 +299,13 @@ fn full_store_takes_writes_again_after_deletes_and_compaction() {
         wait_alarms(&members[1], 1).await;
         let revision = delete_all(&members[1]).await;
         compact(&members[1], revision).await;
-        // Nobody defragments, and nobody takes the alarm back.
+        // Neither a defragmentation nor a manual disarm is needed.
         wait_alarms(&members[2], 0).await;
         for member in &members {
             member
                 .put_bytes("k", 4096)
                 .await
-                .expect("there is space again");
+                .expect("puts succeed after space is freed");
         }
         assert_eq!(alarms(&members[0]).await, 0);
     });

@@ -1,5 +1,5 @@
-//! Official etcdctl of three releases: the same commands on official etcd 3.7.1 and on ours, whole
-//! transcripts compared. The commands are in `testdata/etcdctl.txt`.
+//! Runs `testdata/etcdctl.txt` with three official etcdctl releases against etcd 3.7.1 and Kvorum, and
+//! compares the transcripts.
 
 use std::thread;
 
@@ -32,7 +32,7 @@ fn check(tool: &'static str, subject: Subject) {
     let transcript = |session: Session| session.transcript(SCRIPT);
     let official = thread::spawn(move || session(tool, Subject::Official371).map(transcript));
     let other = session(tool, subject).map(transcript);
-    let official = official.join().expect("the official server answers");
+    let official = official.join().expect("the official session completes");
     let (Some(official), Some(other)) = (official, other) else {
         return;
     };

@@ -20,9 +20,9 @@ const SCRIPT: &str = "set /a 1; get a; get /none; get; set /a; mk /a 2; mk /d/é
 
 fn transcript(tool: &Path) -> Option<Vec<String>> {
     let server = Server::start(Subject::Official3423, &["--enable-v2"])?;
-    // Setting the cluster version takes an index.
+    // Setting the cluster version consumes a v2 index.
     assert!(server.logs("enabled capabilities", LIMIT));
-    let play = |words: &str| {
+    let run_command = |words: &str| {
         let mut command = Command::new(tool);
         command.env_clear().env("ETCDCTL_API", "2").args([
             "-C",
@@ -33,7 +33,7 @@ fn transcript(tool: &Path) -> Option<Vec<String>> {
         let outcome = run(command.args(words.split_whitespace()), "", LIMIT);
         format!("{words}: {outcome:?}").replace(&server.endpoint(), "URL")
     };
-    Some(SCRIPT.split([';', '\n']).map(play).collect())
+    Some(SCRIPT.split([';', '\n']).map(run_command).collect())
 }
 
 #[test]

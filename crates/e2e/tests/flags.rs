@@ -1,4 +1,4 @@
-//! Flags whose work only a running server shows.
+//! Flags whose effect is visible only on a running server.
 
 use std::time::{Duration, Instant};
 
@@ -23,13 +23,13 @@ on_each_server!(
 );
 
 async fn range(port: u16) -> bool {
-    let connection = Connection::open(port).await.expect("connects");
+    let connection = Connection::open(port).await.expect("the server accepts connections");
     let request = RangeRequest {
         key: "a".into(),
         ..RangeRequest::default()
     };
-    let answer = connection.call("etcdserverpb.KV/Range", &request).await;
-    answer.map(|_: RangeResponse| ()).is_ok()
+    let response = connection.call("etcdserverpb.KV/Range", &request).await;
+    response.map(|_: RangeResponse| ()).is_ok()
 }
 
 fn origins_and_hosts_are_checked_against_their_lists(subject: Subject) {
@@ -37,25 +37,25 @@ fn origins_and_hosts_are_checked_against_their_lists(subject: Subject) {
     let Some(server) = Server::start(subject, &flags) else {
         return;
     };
-    let ask = |host: &str, origin: &str| {
+    let get_health = |host: &str, origin: &str| {
         let request = format!(
             "GET /health HTTP/1.1\r\nHost: {host}\r\nOrigin: {origin}\r\nConnection: close\r\n\r\n"
         );
-        let answer = exchange(server.port(), request.as_bytes()).expect("an answer");
-        String::from_utf8_lossy(&answer).to_lowercase()
+        let response = exchange(server.port(), request.as_bytes()).expect("a response");
+        String::from_utf8_lossy(&response).to_lowercase()
     };
-    let answer = ask("127.0.0.1:1", "http://here:80");
-    assert!(answer.starts_with("http/1.1 200"), "{answer}");
+    let response = get_health("127.0.0.1:1", "http://here:80");
+    assert!(response.starts_with("http/1.1 200"), "{response}");
     assert!(
-        answer.contains("access-control-allow-origin: http://here:80"),
-        "{answer}"
+        response.contains("access-control-allow-origin: http://here:80"),
+        "{response}"
     );
-    let answer = ask("127.0.0.1", "http://elsewhere:80");
-    assert!(answer.starts_with("http/1.1 200"), "{answer}");
-    assert!(!answer.contains("access-control-allow-origin"), "{answer}");
-    let answer = ask("elsewhere", "http://here:80");
-    assert!(answer.starts_with("http/1.1 421"), "{answer}");
-    assert!(answer.contains("cve-2018-5702"), "{answer}");
+    let response = get_health("127.0.0.1", "http://elsewhere:80");
+    assert!(response.starts_with("http/1.1 200"), "{response}");
+    assert!(!response.contains("access-control-allow-origin"), "{response}");
+    let response = get_health("elsewhere", "http://here:80");
+    assert!(response.starts_with("http/1.1 421"), "{response}");
+    assert!(response.contains("cve-2018-5702"), "{response}");
 }
 
 fn http_and_metrics_get_ports_of_their_own(subject: Subject) {
@@ -71,7 +71,7 @@ fn http_and_metrics_get_ports_of_their_own(subject: Subject) {
     };
     let status = |port, path| get(port, path).map(|page: Page| page.status).ok();
     assert!(block_on(range(server.port())));
-    assert_eq!(status(server.port(), "/version"), None, "gRPC alone");
+    assert_eq!(status(server.port(), "/version"), None, "the port must serve only gRPC");
     assert_eq!(status(http, "/version"), Some(200));
     assert_eq!(status(metrics, "/metrics"), Some(200));
     assert_eq!(status(metrics, "/health"), Some(200));
@@ -83,9 +83,9 @@ fn extensive_metrics_measure_each_method(subject: Subject) {
         return;
     };
     assert!(block_on(range(server.port())));
-    // It is counted behind the answer.
+    // The metric is updated after the response is sent.
     server.wait("duration of a range", || {
-        let page = get(server.port(), "/metrics").expect("a page");
+        let page = get(server.port(), "/metrics").expect("an HTTP response");
         let measured = page.body.lines().any(|line| {
             line.starts_with("grpc_server_handling_seconds_count")
                 && line.contains("grpc_method=\"Range\"")
@@ -104,13 +104,13 @@ fn slow_calls_and_applies_are_logged(subject: Subject) {
         return;
     };
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("connects");
+        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
         let request = PutRequest {
             key: "a".into(),
             ..PutRequest::default()
         };
-        let answer = connection.call("etcdserverpb.KV/Put", &request).await;
-        answer.map(|_: PutResponse| ()).expect("put");
+        let response = connection.call("etcdserverpb.KV/Put", &request).await;
+        response.map(|_: PutResponse| ()).expect("put");
     });
     for text in ["apply request took too long", "request stats"] {
         assert!(server.logs(text, Duration::from_secs(60)), "no {text}");
@@ -122,7 +122,7 @@ fn the_log_lies_where_it_is_told_to(subject: Subject) {
         return;
     };
     let data = server.data_directory();
-    let elsewhere = data.parent().expect("a folder").join("elsewhere");
+    let elsewhere = data.parent().expect("a directory").join("elsewhere");
     let first = "0000000000000000-0000000000000000.wal";
     assert!(elsewhere.join(first).exists());
     assert!(!data.join("member/wal").exists());
@@ -136,10 +136,10 @@ fn two_processes_share_a_port_when_both_are_told_to(subject: Subject) {
     ) else {
         return;
     };
-    let mut beside = Process::spawn(&mut second.command(server.port()));
-    let ready = beside.wait_for(subject.ready_line(), 0, Duration::from_secs(60));
-    assert!(ready.is_some(), "{}", beside.lines().join("\n"));
-    beside.kill();
+    let mut second_process = Process::spawn(&mut second.command(server.port()));
+    let ready = second_process.wait_for(subject.ready_line(), 0, Duration::from_secs(60));
+    assert!(ready.is_some(), "{}", second_process.lines().join("\n"));
+    second_process.kill();
 }
 
 fn a_physical_compaction_is_waited_for_longer_than_other_requests(subject: Subject) {
@@ -155,22 +155,22 @@ fn a_physical_compaction_is_waited_for_longer_than_other_requests(subject: Subje
         return;
     };
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("connects");
+        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
         let put = PutRequest {
             key: "k".into(),
             ..PutRequest::default()
         };
         for _ in 0..10 {
-            let answer = connection.call("etcdserverpb.KV/Put", &put).await;
-            let _: PutResponse = answer.expect("put");
+            let response = connection.call("etcdserverpb.KV/Put", &put).await;
+            let _: PutResponse = response.expect("put");
         }
         let compact = CompactionRequest {
             revision: 11,
             physical: true,
         };
         let started = Instant::now();
-        let answer = connection.call("etcdserverpb.KV/Compact", &compact).await;
-        let _: CompactionResponse = answer.expect("compact");
+        let response = connection.call("etcdserverpb.KV/Compact", &compact).await;
+        let _: CompactionResponse = response.expect("compact");
         assert!(
             started.elapsed() > request_timeout,
             "{:?}",

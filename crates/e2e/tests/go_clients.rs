@@ -1,4 +1,4 @@
-//! Programs around the official Go client, which most users of etcd are built on.
+//! Programs that use the official Go client.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -14,10 +14,10 @@ use kvorum_proto::etcdserverpb::{
 };
 
 const LIMIT: Duration = Duration::from_secs(120);
-/// Time to live of the registration, as in the program.
+/// Must match the TTL in the registration program.
 const TTL: Duration = Duration::from_secs(5);
 
-/// Runs a program on a fresh server and compares what it prints.
+/// Runs a Go program against a fresh server.
 fn check(subject: Subject, name: &str, verb: Option<&str>, expected: &str) {
     let Some(program) = peer("client-go", name) else {
         return;
@@ -88,7 +88,7 @@ fn registration_is_kept_alive_and_revoked(subject: Subject) {
 }
 
 fn registration_disappears_after_a_kill(subject: Subject) {
-    // Expiry is looked for every half second, and a busy machine adds some.
+    // Expiry is checked every 500 ms, plus slack for a busy machine.
     const LATE: Duration = Duration::from_secs(3);
     const ALIVE: &str = "alive 5";
     let Some(program) = peer("client-go", "registration") else {
@@ -99,7 +99,7 @@ fn registration_disappears_after_a_kill(subject: Subject) {
     };
     let mut command = Command::new(&program);
     let mut holder = Process::spawn(command.args([server.endpoint().as_str(), "hold"]));
-    // The fifth answer comes after the lease would have run out but for the first ones.
+    // Five keep-alives take longer than the TTL, which proves that they renew the lease.
     let mut from = 0;
     for _ in 0..5 {
         let line = holder.wait_for(ALIVE, from, LIMIT);
@@ -117,22 +117,22 @@ fn registration_disappears_after_a_kill(subject: Subject) {
     let took = killed.elapsed();
     let late = late.elapsed();
     assert_eq!(gone.stdout, "present 1\nDELETE\n", "{}", gone.stderr);
-    // Never early, and not much late.
-    assert!(took >= left, "gone after {took:?}, {left:?} were left");
-    assert!(late < TTL + LATE, "gone only after {late:?}");
+    // Expiry is never early and at most slightly late.
+    assert!(took >= left, "expired after {took:?} despite a remaining TTL of {left:?}");
+    assert!(late < TTL + LATE, "expired only after {late:?}");
 }
 
-/// How long the only lease lives on by the word of the server, in whole seconds.
+/// Returns the remaining TTL of the server's only lease, in whole seconds.
 async fn lifetime_left(port: u16) -> Duration {
-    let connection = Connection::open(port).await.expect("connects");
+    let connection = Connection::open(port).await.expect("the server accepts connections");
     let request = LeaseLeasesRequest {};
-    let answer = connection.call("etcdserverpb.Lease/LeaseLeases", &request);
-    let leases: LeaseLeasesResponse = answer.await.expect("leases");
+    let response = connection.call("etcdserverpb.Lease/LeaseLeases", &request);
+    let leases: LeaseLeasesResponse = response.await.expect("leases");
     let request = LeaseTimeToLiveRequest {
         id: leases.leases[0].id,
         keys: false,
     };
-    let answer = connection.call("etcdserverpb.Lease/LeaseTimeToLive", &request);
-    let lease: LeaseTimeToLiveResponse = answer.await.expect("a lease");
+    let response = connection.call("etcdserverpb.Lease/LeaseTimeToLive", &request);
+    let lease: LeaseTimeToLiveResponse = response.await.expect("a lease");
     Duration::from_secs(lease.ttl.try_into().unwrap_or_default())
 }

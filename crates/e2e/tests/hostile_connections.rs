@@ -1,4 +1,4 @@
-//! Connections that misbehave: whatever one does, the others are served.
+//! Misbehaving connections must not affect other clients.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -23,7 +23,7 @@ const RANGE: &str = "etcdserverpb.KV/Range";
 const PUT: &str = "etcdserverpb.KV/Put";
 const WATCH: &str = "etcdserverpb.Watch/Watch";
 
-/// What an HTTP/2 client says first.
+/// The HTTP/2 client connection preface.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// An empty SETTINGS frame.
 const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
@@ -31,7 +31,7 @@ const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
 const PING: [u8; 17] = [0, 0, 8, 6, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8];
 /// Frame type of GOAWAY.
 const GOAWAY: u8 = 7;
-/// A client hello of TLS, cut off after its head.
+/// A TLS ClientHello, truncated after its header.
 const CLIENT_HELLO: &[u8] = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03";
 
 on_each_server!(
@@ -46,7 +46,7 @@ on_each_server!(
 
 /// One put and one read over a new connection.
 async fn assert_serves(server: &Server) {
-    let connection = Connection::open(server.port()).await.expect("connects");
+    let connection = Connection::open(server.port()).await.expect("the server accepts connections");
     let put = PutRequest {
         key: "serves".into(),
         value: "x".into(),
@@ -63,10 +63,10 @@ async fn assert_serves(server: &Server) {
 }
 
 fn connect(server: &Server) -> TcpStream {
-    let stream = TcpStream::connect(("127.0.0.1", server.port())).expect("connects");
+    let stream = TcpStream::connect(("127.0.0.1", server.port())).expect("the server accepts connections");
     stream
         .set_read_timeout(Some(Duration::from_secs(60)))
-        .expect("a limit of time");
+        .expect("the timeout is set");
     stream
 }
 
@@ -74,20 +74,20 @@ fn rubbish_instead_of_http_is_closed(subject: Subject) {
     let Some(server) = Server::start(subject, &["--unsafe-no-fsync"]) else {
         return;
     };
-    for rubbish in [
+    for garbage in [
         &b"\x00\x01\x02\x03rubbish\r\n\r\n"[..],
         CLIENT_HELLO,
         b"\r\n\r\n\r\n\r\n",
     ] {
         let mut stream = connect(&server);
-        stream.write_all(rubbish).expect("sends");
-        // A client that gives up sends no more: the server must not wait for the rest.
+        stream.write_all(garbage).expect("the data is sent");
+        // After a half-close, the server must not wait for more data.
         stream
             .shutdown(std::net::Shutdown::Write)
-            .expect("shuts down");
-        let mut answer = Vec::new();
-        let _ = stream.read_to_end(&mut answer);
-        assert!(answer.len() < 1000, "a long answer to rubbish: {answer:?}");
+            .expect("shutdown succeeds");
+        let mut response = Vec::new();
+        let _ = stream.read_to_end(&mut response);
+        assert!(response.len() < 1000, "unexpectedly long response to garbage: {response:?}");
     }
     block_on(assert_serves(&server));
 }
@@ -113,12 +113,12 @@ fn malformed_http_is_answered_with_400(subject: Subject) {
             "HTTP/1.1 400",
         ),
         (
-            "a host that is none",
+            "invalid host",
             b"GET /health HTTP/1.1\r\nHost: x y\r\n\r\n",
             "HTTP/1.1 400",
         ),
         (
-            "an address in place of a host",
+            "absolute URI without a Host header",
             b"GET http://x/health HTTP/1.1\r\n\r\n",
             "HTTP/1.1 400",
         ),
@@ -134,16 +134,16 @@ fn malformed_http_is_answered_with_400(subject: Subject) {
             "HTTP/1.1 400",
         ),
         (
-            "a length that is none",
+            "negative content length",
             b"POST /v3/x HTTP/1.1\r\nHost: x\r\nContent-Length: -1\r\n\r\n",
             "HTTP/1.1 400",
         ),
         ("headers over 1 MiB", long.as_bytes(), "HTTP/1.1 431"),
     ];
     for (name, request, expected) in cases {
-        let answer = http::exchange(server.port(), request).expect("an answer");
-        let answer = String::from_utf8_lossy(&answer).into_owned();
-        assert!(answer.starts_with(expected), "{name}: {answer}");
+        let response = http::exchange(server.port(), request).expect("a response");
+        let response = String::from_utf8_lossy(&response).into_owned();
+        assert!(response.starts_with(expected), "{name}: {response}");
     }
     block_on(assert_serves(&server));
 }
@@ -161,34 +161,34 @@ fn half_open_and_slow_connections_hurt_nobody(subject: Subject) {
         b"GET /health HTTP/1.1\r\nHost:",
     ] {
         let mut stream = connect(&server);
-        stream.write_all(start).expect("sends");
+        stream.write_all(start).expect("the data is sent");
         kept.push(stream);
     }
     block_on(assert_serves(&server));
-    // The last one goes on, byte by byte, and is answered.
-    let mut slow = kept.pop().expect("one is left");
-    slow.set_nodelay(true).expect("small packets");
+    // The last connection completes its request byte by byte.
+    let mut slow = kept.pop().expect("a stalled connection");
+    slow.set_nodelay(true).expect("TCP_NODELAY is set");
     for byte in b" x\r\nConnection: close\r\n\r\n" {
-        slow.write_all(&[*byte]).expect("sends");
-        // A round trip of its own through another connection passes the time between two bytes.
-        http::get(server.port(), "/version").expect("a page");
+        slow.write_all(&[*byte]).expect("the data is sent");
+        // A round trip on another connection separates the bytes.
+        http::get(server.port(), "/version").expect("an HTTP response");
     }
-    let mut answer = String::new();
-    slow.read_to_string(&mut answer).expect("an answer");
-    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+    let mut response = String::new();
+    slow.read_to_string(&mut response).expect("a response");
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
     block_on(assert_serves(&server));
 }
 
-/// Held by the test that needs most of the files that this process may open.
+/// Serializes tests that use most of the file descriptor limit.
 static MANY_FILES: Mutex<()> = Mutex::new(());
 
 fn many_idle_connections_hurt_nobody(subject: Subject) {
     const CONNECTIONS_MAX: u64 = 10_000;
-    /// Open files left to the other tests of this process, and to the server itself.
+    /// File descriptors reserved for other tests and for the server itself.
     const FILES_LEFT: u64 = 1_000;
-    /// One connection of so many is used again in the end.
+    /// Every nth connection is reused at the end.
     const PER_CALL: usize = 20;
-    let alone = MANY_FILES.lock().unwrap_or_else(PoisonError::into_inner);
+    let guard = MANY_FILES.lock().unwrap_or_else(PoisonError::into_inner);
     let Some(server) = Server::start(subject, &["--unsafe-no-fsync"]) else {
         return;
     };
@@ -205,11 +205,11 @@ fn many_idle_connections_hurt_nobody(subject: Subject) {
             }
         }
         assert_serves(&server).await;
-        let with = resident_kilobytes(server.pid());
+        let after = resident_kilobytes(server.pid());
         eprintln!(
-            "{subject:?}: {before} kB before, {with} kB with {connections} of {CONNECTIONS_MAX} \
+            "{subject:?}: {before} kB before, {after} kB with {connections} of {CONNECTIONS_MAX} \
              idle connections: {} bytes for each",
-            with.saturating_sub(before) * 1024 / connections
+            after.saturating_sub(before) * 1024 / connections
         );
         let range = RangeRequest {
             key: "serves".into(),
@@ -220,24 +220,23 @@ fn many_idle_connections_hurt_nobody(subject: Subject) {
             assert_eq!(read.expect("an idle connection wakes up").count, 1);
         }
     });
-    drop(alone);
+    drop(guard);
 }
 
-/// Lets this process open as many files as the system allows it, and says how many that is.
+/// Returns the new limit.
 fn raise_open_files() -> u64 {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     let raised = Rlimit {
         current: maximum,
         maximum,
     };
-    // If it stays as it is, the test opens fewer connections.
+    // If this fails, the test opens fewer connections.
     let _ = setrlimit(Resource::Nofile, raised);
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-/// Memory of a process that lies in RAM.
 fn resident_kilobytes(pid: u32) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("the process is there");
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("the process is running");
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
     let number = line.and_then(|line| line.split_whitespace().next());
     number
@@ -252,27 +251,26 @@ fn a_flood_of_pings_ends_its_own_connection_only(subject: Subject) {
     };
     let mut stream = connect(&server);
     let mut reader = stream.try_clone().expect("a second handle");
-    // Answers are read while pings are sent, or both sides would wait for each other.
-    let answers = std::thread::spawn(move || {
-        let mut answers = Vec::new();
-        let _ = reader.read_to_end(&mut answers);
-        answers
+    // Read concurrently, or both sides would block on full buffers.
+    let responses = std::thread::spawn(move || {
+        let mut responses = Vec::new();
+        let _ = reader.read_to_end(&mut responses);
+        responses
     });
-    stream.write_all(PREFACE).expect("sends");
-    stream.write_all(&SETTINGS).expect("sends");
-    // The server may close in the middle.
+    stream.write_all(PREFACE).expect("the data is sent");
+    stream.write_all(&SETTINGS).expect("the data is sent");
+    // The server may close the connection during the write.
     let _ = stream.write_all(&PING.repeat(PINGS));
     let _ = stream.shutdown(std::net::Shutdown::Write);
-    let answers = answers.join().expect("the reader ends");
+    let responses = responses.join().expect("the reader ends");
     assert!(
-        frames(&answers).contains(&GOAWAY),
+        frames(&responses).contains(&GOAWAY),
         "no GOAWAY among {:?}",
-        frames(&answers).len()
+        frames(&responses).len()
     );
     block_on(assert_serves(&server));
 }
 
-/// Types of the frames in a byte stream.
 fn frames(mut bytes: &[u8]) -> Vec<u8> {
     let mut types = Vec::new();
     while let [high, middle, low, kind, _, _, _, _, _, rest @ ..] = bytes {
@@ -289,9 +287,9 @@ fn a_flood_of_resets_hurts_nobody(subject: Subject) {
         return;
     };
     block_on(async {
-        let flood = Connection::open(server.port()).await.expect("connects");
+        let flood = Connection::open(server.port()).await.expect("the server accepts connections");
         for _ in 0..STREAMS {
-            // A server may end the connection at some point, which is an answer too.
+            // The server is allowed to close the connection.
             let Ok(mut stream) = flood.start(RANGE, &[]).await else {
                 break;
             };
@@ -308,9 +306,9 @@ fn a_watch_that_is_never_read_hurts_nobody(subject: Subject) {
         return;
     };
     block_on(async {
-        let deaf = Connection::open(server.port()).await.expect("connects");
-        let keen = Connection::open(server.port()).await.expect("connects");
-        let writer = Connection::open(server.port()).await.expect("connects");
+        let stalled = Connection::open(server.port()).await.expect("the server accepts connections");
+        let active = Connection::open(server.port()).await.expect("the server accepts connections");
+        let writer = Connection::open(server.port()).await.expect("the server accepts connections");
         let create = WatchCreateRequest {
             key: "w".into(),
             ..WatchCreateRequest::default()
@@ -318,12 +316,12 @@ fn a_watch_that_is_never_read_hurts_nobody(subject: Subject) {
         let request = WatchRequest {
             request_union: Some(RequestUnion::CreateRequest(create)),
         };
-        let mut never_read = deaf.open_stream(WATCH, &request).await.expect("opens");
-        let mut read = keen.open_stream(WATCH, &request).await.expect("opens");
-        let created: WatchResponse = read.next().await.expect("answered").expect("open");
+        let mut never_read = stalled.open_stream(WATCH, &request).await.expect("open succeeds");
+        let mut read = active.open_stream(WATCH, &request).await.expect("open succeeds");
+        let created: WatchResponse = read.next().await.expect("a response").expect("the stream is open");
         assert!(created.created);
         let value = Bytes::from(vec![b'x'; VALUE_BYTES]);
-        let mut seen = 0;
+        let mut observed = 0;
         for number in 0..PUTS {
             let put = PutRequest {
                 key: "w".into(),
@@ -332,14 +330,14 @@ fn a_watch_that_is_never_read_hurts_nobody(subject: Subject) {
             };
             let written: Result<PutResponse, Failure> = writer.call(PUT, &put).await;
             written.unwrap_or_else(|error| panic!("put {number}: {error}"));
-            let response: WatchResponse = read.next().await.expect("answered").expect("open");
-            seen += response.events.len() as u32;
+            let response: WatchResponse = read.next().await.expect("a response").expect("the stream is open");
+            observed += response.events.len() as u32;
         }
-        assert_eq!(seen, PUTS, "the other watcher misses nothing");
-        // It begins to read after all, and misses nothing either.
+        assert_eq!(observed, PUTS, "the other watcher misses nothing");
+        // The stalled watcher also gets every event once it starts reading.
         let mut late = 0;
         while late < PUTS {
-            let response: WatchResponse = never_read.next().await.expect("answered").expect("open");
+            let response: WatchResponse = never_read.next().await.expect("a response").expect("the stream is open");
             late += response.events.len() as u32;
         }
         assert_serves(&server).await;

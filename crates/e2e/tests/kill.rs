@@ -1,6 +1,6 @@
-//! SIGKILL under load, again and again: while the server works, while it starts and replays its
-//! log, while it goes over to the next log file, while it works on the files of its state. Nothing acknowledged is lost, nothing is invented,
-//! revisions never go back, watches resume exactly where they stood, leases keep their keys.
+//! Repeated SIGKILL under load: during normal operation, WAL replay, WAL rotation and background work. No
+//! acknowledged write may be lost, no write invented, and no revision reused. Watches resume without gaps,
+//! and leases keep their keys.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,26 +18,25 @@ use kvorum_e2e::recorder::{Evidence, KILLS, Load, Size, violations};
 use kvorum_e2e::server::Server;
 use kvorum_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 
-/// Writes that are acknowledged before the next kill, at most.
+/// Upper bound on acknowledged writes between two kills.
 const WRITES_BETWEEN_KILLS: u64 = 150;
-/// One kill of so many comes at the moment when leases expire, for which it has to be waited.
+/// Every nth kill waits for a lease to expire.
 const KILLS_PER_EXPIRY: u32 = 10;
-/// Time without a kill before that moment. Each start gives leases their whole lifetime of 2 s again,
-/// and an election timeout.
+/// Uptime needed for a lease to expire: each start resets leases to their 2 s TTL plus an election timeout.
 const QUIET: Duration = Duration::from_secs(5);
-/// One kill at the end of a log file for so many of the other kinds: each costs a whole file.
+/// The rotation test uses fewer kills by this factor, because each one fills a whole WAL file.
 const KILLS_PER_CUT: u32 = 5;
-/// Log files that one server fills before another takes its place: every start reads all of them.
+/// Limits the WAL files per server, because every start replays all of them.
 const CUTS_PER_SERVER: u32 = 4;
-/// Kills beyond those asked for, until one has hit.
+/// Extra attempts if no kill has interrupted a rotation yet.
 const MORE_CUTS_MAX: u32 = 20;
-/// Size at which a log file is ended, in bytes.
+/// Size at which the WAL rotates.
 const LOG_FILE_BYTES: u64 = 64_000_000;
-/// A file that ends no later than this holds its head and no group yet.
+/// A WAL file with only zeros beyond this offset contains just its header.
 const HEAD_BYTES: usize = 1024;
-/// Pause between two looks at the log files: short against a write of 1 MiB with its sync.
+/// Much shorter than a synced 1 MiB write.
 const LOOK: Duration = Duration::from_micros(50);
-/// A server that acknowledges nothing for this long hangs, and so does one that fills no log file.
+/// A server that makes no progress for this long is considered hung.
 const HANG: Duration = Duration::from_secs(240);
 
 on_each_server!(
@@ -46,57 +45,57 @@ on_each_server!(
 );
 
 fn kills() -> u32 {
-    let asked = std::env::var("KVORUM_E2E_KILLS").ok();
-    asked.and_then(|text| text.parse().ok()).unwrap_or(KILLS)
+    let setting = std::env::var("KVORUM_E2E_KILLS").ok();
+    setting.and_then(|text| text.parse().ok()).unwrap_or(KILLS)
 }
 
 fn nothing_acknowledged_is_lost(subject: Subject) {
     let kills = kills();
     let seed = u64::from(kills);
-    let mut dice = Dice::new(seed);
+    let mut rng = Dice::new(seed);
     let Some(mut server) = Server::start(subject, &[]) else {
         return;
     };
     let load = Load::start(server.port(), seed, Size::Small);
-    let mut start_takes = Duration::from_millis(100);
-    let mut at_start = 0;
+    let mut startup_time = Duration::from_millis(100);
+    let mut kills_during_startup = 0;
     for number in 1..=kills {
-        wait_for_writes(&load, 1 + dice.below(WRITES_BETWEEN_KILLS));
+        wait_for_writes(&load, 1 + rng.below(WRITES_BETWEEN_KILLS));
         if number % KILLS_PER_EXPIRY == KILLS_PER_EXPIRY / 2 {
             wait_for_expiry(&load);
         }
         server.kill();
         server.launch();
-        // Any moment between the first instruction and the last one before it serves.
-        thread::sleep(start_takes.mul_f64(dice.below(1000) as f64 / 1000.0));
-        at_start += u32::from(!server.logs(subject.ready_line(), Duration::ZERO));
+        // Kill again at a random point during startup.
+        thread::sleep(startup_time.mul_f64(rng.below(1000) as f64 / 1000.0));
+        kills_during_startup += u32::from(!server.logs(subject.ready_line(), Duration::ZERO));
         server.kill();
         let started = Instant::now();
         server.launch();
         server.wait_ready();
-        start_takes = started.elapsed();
+        startup_time = started.elapsed();
     }
     wait_for_writes(&load, 10);
     let (writes, expired) = (load.acknowledged(), load.expired());
-    let evidence = load.finish();
+    let history = load.finish();
     eprintln!(
-        "{subject:?}: {kills} kills under load, {at_start} more before the server was ready, \
+        "{subject:?}: {kills} kills under load, {kills_during_startup} more before the server was ready, \
          {writes} writes acknowledged, {} events, {expired} keys expired with their lease",
-        evidence.events.len()
+        history.events.len()
     );
-    assert_unharmed(&evidence);
-    assert!(at_start > 0, "no kill hit a starting server");
+    assert_unharmed(&history);
+    assert!(kills_during_startup > 0, "no kill hit a starting server");
     assert!(expired > 0, "no lease expired");
 }
 
-/// Where a kill found the step from one log file to the next.
+/// How far WAL rotation had progressed when the server was killed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Cut {
     /// The last file is not full: the kill came too early.
     NotYet,
     /// The last file is full, and there is no next one.
     FullAndAlone,
-    /// The next file has its name and nothing but its head.
+    /// The next file exists but contains only its header.
     NextIsEmpty,
     /// The next file is in use already: the kill came too late.
     NextIsUsed,
@@ -104,45 +103,44 @@ enum Cut {
 
 fn nothing_is_lost_between_two_log_files(subject: Subject) {
     let kills = (kills() / KILLS_PER_CUT).max(2);
-    let mut found: BTreeMap<Cut, u32> = BTreeMap::new();
+    let mut stages: BTreeMap<Cut, u32> = BTreeMap::new();
     let (mut writes, mut events) = (0, 0);
-    let hit = |found: &BTreeMap<Cut, u32>| {
+    let hit = |stages: &BTreeMap<Cut, u32>| {
         let hits = [Cut::FullAndAlone, Cut::NextIsEmpty];
-        hits.iter().any(|cut| found.contains_key(cut))
+        hits.iter().any(|stage| stages.contains_key(stage))
     };
     let mut number = 0;
-    // On a busy machine the server gets on while nobody looks, and more kills are needed.
-    while number < kills || !hit(&found) && number < kills + MORE_CUTS_MAX {
+    // On a busy machine the poll can miss the rotation, so allow extra kills.
+    while number < kills || !hit(&stages) && number < kills + MORE_CUTS_MAX {
         let Some(mut server) = Server::start(subject, &[]) else {
             return;
         };
         let load = Load::start(server.port(), u64::from(number), Size::Large);
         for _ in 0..CUTS_PER_SERVER.min(kills.saturating_sub(number).max(2)) {
-            // Half of the kills aim before the next file has its name, half right behind.
-            let cut = kill_at_cut(&mut server, number % 2 == 0);
-            *found.entry(cut).or_default() += 1;
+            // Alternate between killing just before and just after the next file appears.
+            let stage = kill_at_cut(&mut server, number % 2 == 0);
+            *stages.entry(stage).or_default() += 1;
             server.launch();
             server.wait_ready();
             number += 1;
         }
         wait_for_writes(&load, 10);
         writes += load.acknowledged();
-        let evidence = load.finish();
-        events += evidence.events.len();
-        assert_unharmed(&evidence);
+        let history = load.finish();
+        events += history.events.len();
+        assert_unharmed(&history);
     }
     eprintln!(
-        "{subject:?}: {number} kills around the end of a log file: {found:?}, {writes} writes \
+        "{subject:?}: {number} kills around WAL rotation: {stages:?}, {writes} writes \
          acknowledged, {events} events"
     );
     assert!(
-        hit(&found),
-        "no kill hit the step from one file to the next: {found:?}"
+        hit(&stages),
+        "no kill interrupted a WAL rotation: {stages:?}"
     );
 }
 
-/// Lets the load fill the last log file and kills the server when it is full, or when the next
-/// file has its name.
+/// Kills the server when the next WAL file appears or, with `when_full`, as soon as the current one is full.
 fn kill_at_cut(server: &mut Server, when_full: bool) -> Cut {
     let full = server.last_wal();
     let started = Instant::now();
@@ -165,14 +163,13 @@ fn kill_at_cut(server: &mut Server, when_full: bool) -> Cut {
             false => Cut::NotYet,
         };
     }
-    let bytes = fs::read(&last).expect("the log can be read");
+    let bytes = fs::read(&last).expect("the WAL is readable");
     match bytes[HEAD_BYTES..].iter().all(|byte| *byte == 0) {
         true => Cut::NextIsEmpty,
         false => Cut::NextIsUsed,
     }
 }
 
-/// Work on the files of the state that a kill cuts short.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Work {
     Checkpoint,
@@ -189,7 +186,7 @@ impl Work {
         Work::Snapshot,
     ];
 
-    /// What the log says when it begins and when it is done; a snapshot is told by its reader.
+    /// Returns `None` for snapshots, which the client tracks instead.
     fn lines(self) -> Option<(&'static str, &'static str)> {
         match self {
             Work::Checkpoint => Some(("checkpoint begins", "checkpoint is durable")),
@@ -199,7 +196,6 @@ impl Work {
         }
     }
 
-    /// Whether it was under way when the process wrote its last line.
     fn is_cut_short(self, log: &[String]) -> bool {
         let count = |text: &str| log.iter().filter(|line| line.contains(text)).count();
         let lines = self.lines();
@@ -207,7 +203,7 @@ impl Work {
     }
 }
 
-/// Small files and short pauses, so that there is always work on the files; a compaction takes long.
+/// Keeps background jobs running constantly, and slows compaction down.
 const STATE_FLAGS: [&str; 6] = [
     "--log-level=debug",
     "--snapshot-count=20",
@@ -216,27 +212,26 @@ const STATE_FLAGS: [&str; 6] = [
     "--compaction-batch-limit=5",
     "--compaction-sleep-interval=5ms",
 ];
-/// Kills beyond those asked for, until each kind of work was cut short.
+/// Extra attempts until every kind of job has been interrupted.
 const MORE_KILLS_MAX: u32 = 60;
-/// No kill waits longer for its kind of work to begin.
 const WORK_LIMIT: Duration = Duration::from_secs(5);
-/// Pause of a reader of snapshots after each part.
+/// Slows the snapshot reader so that a kill can interrupt the transfer.
 const READING: Duration = Duration::from_millis(5);
 
 #[test]
 fn nothing_is_lost_when_work_on_files_is_cut_short() {
     let kills = kills();
-    let mut dice = Dice::new(u64::from(kills));
-    let mut server = Server::start(Subject::Kvorum, &STATE_FLAGS).expect("ours is always there");
+    let mut rng = Dice::new(u64::from(kills));
+    let mut server = Server::start(Subject::Kvorum, &STATE_FLAGS).expect("Kvorum is built");
     let load = Load::start(server.port(), u64::from(kills), Size::Medium);
-    let mut found: BTreeMap<Work, u32> = BTreeMap::new();
+    let mut interrupted: BTreeMap<Work, u32> = BTreeMap::new();
     let mut number = 0;
-    while number < kills || found.len() < Work::ALL.len() && number < kills + MORE_KILLS_MAX {
-        wait_for_writes(&load, 1 + dice.below(WRITES_BETWEEN_KILLS));
-        let missing = Work::ALL.into_iter().find(|work| !found.contains_key(work));
-        let aim = missing.unwrap_or(Work::ALL[number as usize % Work::ALL.len()]);
-        for work in kill_in(&mut server, aim, &mut dice) {
-            *found.entry(work).or_default() += 1;
+    while number < kills || interrupted.len() < Work::ALL.len() && number < kills + MORE_KILLS_MAX {
+        wait_for_writes(&load, 1 + rng.below(WRITES_BETWEEN_KILLS));
+        let missing = Work::ALL.into_iter().find(|job| !interrupted.contains_key(job));
+        let target = missing.unwrap_or(Work::ALL[number as usize % Work::ALL.len()]);
+        for job in kill_in(&mut server, target, &mut rng) {
+            *interrupted.entry(job).or_default() += 1;
         }
         server.launch();
         server.wait_ready();
@@ -244,47 +239,47 @@ fn nothing_is_lost_when_work_on_files_is_cut_short() {
     }
     wait_for_writes(&load, 10);
     let writes = load.acknowledged();
-    let evidence = load.finish();
+    let history = load.finish();
     eprintln!(
-        "{number} kills during work on files: {found:?}, {writes} writes acknowledged, {} events",
-        evidence.events.len()
+        "{number} kills during background jobs: {interrupted:?}, {writes} writes acknowledged, {} events",
+        history.events.len()
     );
-    assert_unharmed(&evidence);
-    for work in Work::ALL {
+    assert_unharmed(&history);
+    for job in Work::ALL {
         assert!(
-            found.contains_key(&work),
-            "no kill hit a {work:?}: {found:?}"
+            interrupted.contains_key(&job),
+            "no kill hit a {job:?}: {interrupted:?}"
         );
     }
 }
 
-/// Waits until the work begins, kills a moment later, and says what was cut short.
-fn kill_in(server: &mut Server, aim: Work, dice: &mut Dice) -> Vec<Work> {
+/// Kills the server at a random moment shortly after `target` starts. Returns the interrupted jobs.
+fn kill_in(server: &mut Server, target: Work, rng: &mut Dice) -> Vec<Work> {
     let before = server.earlier_lines();
     let (reading, port) = (Arc::new(AtomicBool::new(false)), server.port());
     let reader = {
         let reading = Arc::clone(&reading);
         thread::spawn(move || block_on(read_snapshots(port, &reading)))
     };
-    match aim.lines() {
+    match target.lines() {
         Some((begins, _)) => _ = server.logs_next(begins, WORK_LIMIT),
-        None => wait("snapshot is read", || reading.load(Ordering::Relaxed)),
+        None => wait("snapshot transfer", || reading.load(Ordering::Relaxed)),
     }
-    thread::sleep(Duration::from_micros(dice.below(3000)));
+    // Vary the point at which the job is interrupted.
+    thread::sleep(Duration::from_micros(rng.below(3000)));
     let snapshot = reading.load(Ordering::Relaxed);
     server.kill();
     reader.join().expect("the reader ends with the server");
     let log = server.log().split_off(before);
-    let mut cut: Vec<Work> = Work::ALL
+    let mut interrupted: Vec<Work> = Work::ALL
         .into_iter()
-        .filter(|work| work.is_cut_short(&log))
+        .filter(|job| job.is_cut_short(&log))
         .collect();
-    cut.extend(snapshot.then_some(Work::Snapshot));
-    cut
+    interrupted.extend(snapshot.then_some(Work::Snapshot));
+    interrupted
 }
 
-/// Reads one snapshot after the other until the server is gone; `reading` tells that one has begun
-/// and is not over.
+/// Downloads snapshots until the server dies. `reading` is true during a transfer.
 async fn read_snapshots(port: u16, reading: &AtomicBool) {
     let method = "etcdserverpb.Maintenance/Snapshot";
     while let Ok(connection) = Connection::open(port).await {
@@ -293,11 +288,11 @@ async fn read_snapshots(port: u16, reading: &AtomicBool) {
             break;
         };
         loop {
-            let part = stream.next::<SnapshotResponse>().await;
-            let Ok(Some(part)) = part else {
+            let chunk = stream.next::<SnapshotResponse>().await;
+            let Ok(Some(chunk)) = chunk else {
                 break;
             };
-            reading.store(part.remaining_bytes > 0, Ordering::Relaxed);
+            reading.store(chunk.remaining_bytes > 0, Ordering::Relaxed);
             tokio::time::sleep(READING).await;
         }
         reading.store(false, Ordering::Relaxed);
@@ -305,11 +300,11 @@ async fn read_snapshots(port: u16, reading: &AtomicBool) {
 }
 
 fn length(path: &Path) -> u64 {
-    fs::metadata(path).expect("the file is there").len()
+    fs::metadata(path).expect("the file exists").len()
 }
 
-fn assert_unharmed(evidence: &Evidence) {
-    let found = violations(evidence);
+fn assert_unharmed(history: &Evidence) {
+    let found = violations(history);
     assert!(
         found.is_empty(),
         "{} violations:\n{}",
@@ -318,14 +313,13 @@ fn assert_unharmed(evidence: &Evidence) {
     );
 }
 
-/// Waits until the load has brought through this many more writes.
+/// Waits until `more` additional writes have been acknowledged.
 fn wait_for_writes(load: &Load, more: u64) {
     let goal = load.acknowledged() + more;
     wait("write was acknowledged", || load.acknowledged() >= goal);
 }
 
-/// Waits until a lease that nobody keeps alive has taken its keys with it, and for so long that
-/// those that are kept alive are older than their lifetime.
+/// Waits until an abandoned lease has expired and the renewed leases have outlived their original TTL.
 fn wait_for_expiry(load: &Load) {
     let before = load.expired();
     let started = Instant::now();
@@ -334,11 +328,11 @@ fn wait_for_expiry(load: &Load) {
     });
 }
 
-fn wait(what: &str, is_so: impl Fn() -> bool) {
+fn wait(what: &str, condition: impl Fn() -> bool) {
     let started = Instant::now();
-    while !is_so() {
+    while !condition() {
         assert!(started.elapsed() < HANG, "no {what} in {HANG:?}");
-        // Short against the time between two kills, long against a spinning core.
+        // Poll often, without spinning.
         thread::sleep(Duration::from_millis(1));
     }
 }

@@ -1,5 +1,5 @@
-//! A disk that takes the log and not the state: applying falls behind, and writes are refused before
-//! too many of them pile up.
+//! If the WAL disk works but the state disk is frozen, apply falls behind. Writes must be rejected before the
+//! backlog grows too large.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -16,48 +16,46 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-/// A file of zeros that takes as much room as is written to it.
+/// The disk image is sparse, so its size costs nothing.
 const DISK_BYTES: u64 = 1 << 30;
-/// More than our server applies while its disk takes none of it: five runs of 8 MiB.
+/// More than Kvorum applies without flushing: five runs of 8 MiB.
 const LARGE_PUTS: usize = 800;
 const LARGE_BYTES: usize = 64 << 10;
-/// More than may be committed and not applied (5,000).
+/// Exceeds the limit of 5,000 committed but unapplied entries.
 const SMALL_PUTS: usize = 6_000;
-/// Puts that follow until one is refused, and the time between two of them.
+/// Limit on the additional puts that are sent until one is rejected.
 const LATE_PUTS_MAX: u32 = 3_000;
 const NEXT_PUT: Duration = Duration::from_millis(20);
-/// A member that has not caught up by then hangs.
 const CATCH_UP: Duration = Duration::from_secs(120);
 
 on_each_server!(writes_are_refused_while_applying_lags);
 
-/// A file system that takes no writes. Dropped: it takes them again.
+/// Blocks writes to a file system until dropped.
 struct Frozen(PathBuf);
 
 impl Frozen {
     fn new(directory: &Path) -> Self {
-        assert!(fsfreeze("--freeze", directory), "it freezes");
+        assert!(fsfreeze("--freeze", directory), "fsfreeze failed");
         Self(directory.to_owned())
     }
 }
 
 impl Drop for Frozen {
     fn drop(&mut self) {
-        // Whoever writes to it waits where no signal ends it.
+        // Writers are in uninterruptible sleep until this runs.
         fsfreeze("--unfreeze", &self.0);
     }
 }
 
-fn fsfreeze(what: &str, directory: &Path) -> bool {
-    let status = Command::new("fsfreeze").arg(what).arg(directory).status();
+fn fsfreeze(option: &str, directory: &Path) -> bool {
+    let status = Command::new("fsfreeze").arg(option).arg(directory).status();
     status.is_ok_and(|status| status.success())
 }
 
-/// A member whose state lies on a file system of its own, and the log elsewhere. None where this
-/// machine cannot have one, which is then on record.
+/// The WAL stays on the normal disk. Records a skip and returns `None` if no file system can be mounted.
 fn member(subject: Subject) -> Option<(Cluster, SmallDisk)> {
     let mut cluster = Cluster::prepare(&[subject], &[])?;
-    let test = "writes_are_refused_while_applying_lags";
+    let test = "writes_are_rejected_while_apply_lags";
     let disk = SmallDisk::give(&mut cluster, 0, DISK_BYTES, test)?;
     let log = cluster.folder().join("log").display().to_string();
     cluster.add_flags(0, &["--wal-dir", &log]);
@@ -96,54 +94,54 @@ fn writes_are_refused_while_applying_lags(subject: Subject) {
     let timed_out = failure(14, "etcdserver: request timed out");
     block_on(async {
         let open = Connection::open(cluster.client_port(0)).await;
-        let connection = open.expect("connects");
+        let connection = open.expect("the server accepts connections");
         let frozen = Frozen::new(disk.data());
 
-        let (mut puts, seen) = (JoinSet::new(), Arc::new(Notify::new()));
+        let (mut puts, rejection) = (JoinSet::new(), Arc::new(Notify::new()));
         let mut key = 0;
         let mut start = |bytes| {
-            let (connection, seen) = (connection.clone(), Arc::clone(&seen));
+            let (connection, rejection) = (connection.clone(), Arc::clone(&rejection));
             let refused = refused.clone();
             key += 1;
             puts.spawn(async move {
                 let result = put(connection, key, bytes).await;
                 if result == Err(refused) {
-                    seen.notify_one();
+                    rejection.notify_one();
                 }
                 result
             });
         };
         (0..LARGE_PUTS).for_each(|_| start(LARGE_BYTES));
         (0..SMALL_PUTS).for_each(|_| start(1));
-        // A put that comes when so many are committed is refused; these came before.
+        // Only puts that arrive after the backlog has been committed are rejected.
         let mut late = 0;
-        while timeout(NEXT_PUT, seen.notified()).await.is_err() {
+        while timeout(NEXT_PUT, rejection.notified()).await.is_err() {
             start(1);
             late += 1;
-            assert!(late < LATE_PUTS_MAX, "none is refused");
+            assert!(late < LATE_PUTS_MAX, "no put was rejected");
         }
         // Official etcd's reads wait for its database.
         if subject == Subject::Kvorum {
             let read = count(&connection, true).await;
-            assert!(read.is_ok(), "what is applied is served: {read:?}");
+            assert!(read.is_ok(), "serializable read failed: {read:?}");
         }
         drop(frozen);
 
         let mut acknowledged = 0;
         while let Some(result) = puts.join_next().await {
-            match result.expect("it ends") {
+            match result.expect("the task does not panic") {
                 Ok(()) => acknowledged += 1,
                 Err(failure) => assert!([&refused, &timed_out].contains(&&failure), "{failure}"),
             }
         }
-        // What timed out may be waiting to be applied still.
+        // Timed-out puts may still be waiting to be applied.
         let started = Instant::now();
         while let Err(failure) = put(connection.clone(), 0, 1).await {
             let behind = [&refused, &timed_out].contains(&&failure);
             assert!(behind && started.elapsed() < CATCH_UP, "{failure}");
             sleep(NEXT_PUT).await;
         }
-        let kept = count(&connection, false).await.expect("it serves");
+        let kept = count(&connection, false).await.expect("the read succeeds");
         assert!(kept >= acknowledged, "{kept} of {acknowledged}");
     });
 }

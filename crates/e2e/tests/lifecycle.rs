@@ -1,4 +1,4 @@
-//! Start, stop, and what a server finds on its disk.
+//! Startup, shutdown and recovery.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
@@ -15,11 +15,11 @@ use kvorum_proto::etcdserverpb::{
     LeaseGrantResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
 };
 
-/// How long ours may take to end. Official etcd drains its connections and may take longer.
+/// Shutdown deadline for Kvorum. Official etcd drains connections and may take longer.
 const STOP_LIMIT: Duration = Duration::from_millis(1500);
 const LIMIT: Duration = Duration::from_secs(120);
 const SIGTERM: i32 = 15;
-/// Size of a disk sector, by which a torn write is known.
+/// Torn writes are detected per disk sector.
 const SECTOR: usize = 512;
 
 on_each_server!(
@@ -33,30 +33,30 @@ on_each_server!(
 );
 
 async fn put(port: u16, key: String, value: Vec<u8>) {
-    let connection = Connection::open(port).await.expect("connects");
+    let connection = Connection::open(port).await.expect("the server accepts connections");
     let request = PutRequest {
         key: key.into(),
         value: value.into(),
         ..PutRequest::default()
     };
-    let answer = connection
+    let response = connection
         .call::<PutResponse>("etcdserverpb.KV/Put", &request)
         .await;
-    answer.expect("put");
+    response.expect("put");
 }
 
 async fn count(port: u16) -> i64 {
-    let connection = Connection::open(port).await.expect("connects");
+    let connection = Connection::open(port).await.expect("the server accepts connections");
     let zero = bytes::Bytes::from_static(b"\0");
     let all = RangeRequest {
         key: zero.clone(),
         range_end: zero,
         ..RangeRequest::default()
     };
-    let answer = connection
+    let response = connection
         .call::<RangeResponse>("etcdserverpb.KV/Range", &all)
         .await;
-    answer.expect("range").count
+    response.expect("range").count
 }
 
 fn fill(server: &Server, keys: u32) {
@@ -74,21 +74,21 @@ fn sigterm_ends_the_process_while_clients_are_connected(subject: Subject) {
     fill(&server, 10);
     let (status, took) = if subject == Subject::Kvorum {
         block_on(async {
-            let connection = Connection::open(server.port()).await.expect("connects");
+            let connection = Connection::open(server.port()).await.expect("the server accepts connections");
             let idle = connection.start("etcdserverpb.Watch/Watch", &[]).await;
-            // Nobody drives the client while this waits: it is as deaf as a client can be.
+            // This blocks the runtime, so the client is completely unresponsive.
             let ended = server.terminate();
             drop(idle);
             ended
         })
     } else {
-        // Official etcd would wait for the client to go.
+        // Official etcd would wait for the client to disconnect.
         server.terminate()
     };
     assert_eq!(
         status.signal(),
         Some(SIGTERM),
-        "{status}: supervisors tell a stop by it"
+        "{status}: supervisors expect termination by SIGTERM"
     );
     if subject == Subject::Kvorum {
         assert!(took < STOP_LIMIT, "took {took:?}");
@@ -104,7 +104,7 @@ fn a_restart_keeps_keys_leases_and_hash(subject: Subject) {
     };
     fill(&server, 50);
     let before = block_on(async {
-        let connection = Connection::open(server.port()).await.expect("connects");
+        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
         let grant = LeaseGrantRequest { ttl: 1000, id: 7 };
         let granted = connection
             .call("etcdserverpb.Lease/LeaseGrant", &grant)
@@ -121,13 +121,13 @@ fn a_restart_keeps_keys_leases_and_hash(subject: Subject) {
             lease: 7,
             ..PutRequest::default()
         };
-        let answer = connection.call("etcdserverpb.KV/Put", &leased).await;
-        answer.map(|_: PutResponse| ()).expect("put");
+        let response = connection.call("etcdserverpb.KV/Put", &leased).await;
+        response.map(|_: PutResponse| ()).expect("put");
         state(&connection).await
     });
     server.restart();
     let after =
-        block_on(async { state(&Connection::open(server.port()).await.expect("connects")).await });
+        block_on(async { state(&Connection::open(server.port()).await.expect("the server accepts connections")).await });
     assert_eq!(before, after);
 }
 
@@ -159,20 +159,20 @@ fn a_second_process_waits_for_the_data_directory(subject: Subject) {
     let waits = second.wait_for("locked by another process", 0, LIMIT);
     assert!(
         waits.is_some(),
-        "not a word about waiting:\n{}",
+        "the lock wait was not logged:\n{}",
         second.lines().join("\n")
     );
     assert!(
         second.is_running(),
-        "it gave up:\n{}",
+        "the second process exited:\n{}",
         second.lines().join("\n")
     );
-    assert_eq!(block_on(count(server.port())), 1, "the first one goes on");
+    assert_eq!(block_on(count(server.port())), 1, "the first process must keep serving");
     server.kill();
     let ready = second.wait_for(subject.ready_line(), 0, LIMIT);
     assert!(
         ready.is_some(),
-        "it did not take over:\n{}",
+        "the second process did not take over:\n{}",
         second.lines().join("\n")
     );
     assert_eq!(block_on(count(port)), 1);
@@ -185,13 +185,13 @@ fn a_damaged_record_with_valid_ones_behind_it_is_refused(subject: Subject) {
     fill(&server, 20);
     server.kill();
     let path = server.last_wal();
-    let bytes = fs::read(&path).expect("the log can be read");
-    let at = find(&bytes, b"key-7").expect("the put is in the log");
+    let bytes = fs::read(&path).expect("the WAL is readable");
+    let at = find(&bytes, b"key-7").expect("the put is in the WAL");
     let file = OpenOptions::new()
         .write(true)
         .open(&path)
-        .expect("the log can be written");
-    file.write_all_at(b"X", at as u64).expect("one byte");
+        .expect("the WAL is writable");
+    file.write_all_at(b"X", at as u64).expect("the WAL is writable");
     server.launch();
     let (status, _) = server.wait_exit();
     assert!(!status.success(), "started on a damaged log");
@@ -202,16 +202,15 @@ fn a_damaged_record_with_valid_ones_behind_it_is_refused(subject: Subject) {
             .expect("a file")
             .to_string_lossy()
             .into_owned();
-        assert!(log.contains(&name), "the file is not named:\n{log}");
-        assert!(log.contains("offset"), "the place is not named:\n{log}");
-        let now = fs::read(&path).expect("the log can be read");
+        assert!(log.contains(&name), "the error omits the file name:\n{log}");
+        assert!(log.contains("offset"), "the error omits the offset:\n{log}");
+        let now = fs::read(&path).expect("the WAL is readable");
         assert_eq!(now.len(), bytes.len(), "the damaged file was changed");
         assert_eq!(&now[at..at + 5], b"Xey-7", "the damaged file was changed");
     }
 }
 
-/// The machine lost power while the last record was being written: one of its sectors is there,
-/// the last one is not.
+/// Simulates a power loss in which only the first sectors of the last record reached the disk.
 fn a_torn_last_record_is_dropped(subject: Subject) {
     let Some(mut server) = Server::start(subject, &[]) else {
         return;
@@ -224,8 +223,8 @@ fn a_torn_last_record_is_dropped(subject: Subject) {
     ));
     server.kill();
     let path = server.last_wal();
-    let bytes = fs::read(&path).expect("the log can be read");
-    let start = find(&bytes, b"torn").expect("the put is in the log");
+    let bytes = fs::read(&path).expect("the WAL is readable");
+    let start = find(&bytes, b"torn").expect("the put is in the WAL");
     // From the middle of the value to the end of everything written.
     let from = (start / SECTOR + 10) * SECTOR;
     let written = bytes
@@ -236,30 +235,30 @@ fn a_torn_last_record_is_dropped(subject: Subject) {
     let file = OpenOptions::new()
         .write(true)
         .open(&path)
-        .expect("the log can be written");
+        .expect("the WAL is writable");
     file.write_all_at(&vec![0; written - from], from as u64)
-        .expect("zeros");
+        .expect("the WAL is writable");
     server.launch();
     server.wait_ready();
     assert_eq!(
         block_on(count(server.port())),
         5,
-        "everything before it is there"
+        "records before the torn tail must survive"
     );
     fill(&server, 7);
     server.restart();
-    assert_eq!(block_on(count(server.port())), 7, "and new writes follow");
+    assert_eq!(block_on(count(server.port())), 7, "writes after the repair must survive");
 }
 
-fn find(bytes: &[u8], what: &[u8]) -> Option<usize> {
-    bytes.windows(what.len()).position(|window| window == what)
+fn find(bytes: &[u8], needle: &[u8]) -> Option<usize> {
+    bytes.windows(needle.len()).position(|window| window == needle)
 }
 
 fn the_data_directory_is_private_and_its_log_is_named_as_usual(subject: Subject) {
     let Some(server) = Server::start(subject, &[]) else {
         return;
     };
-    let mode = |path| fs::metadata(path).expect("it exists").permissions().mode() & 0o777;
+    let mode = |path| fs::metadata(path).expect("the path exists").permissions().mode() & 0o777;
     assert_eq!(mode(server.data_directory()), 0o700);
     assert_eq!(mode(server.data_directory().join("member")), 0o700);
     let wal = server.last_wal();
@@ -278,7 +277,7 @@ fn every_log_line_is_a_json_object(subject: Subject) {
     };
     fill(&server, 3);
     let log = server.log();
-    assert!(log.len() > 3, "a start says more than {log:?}");
+    assert!(log.len() > 3, "too few log lines: {log:?}");
     for line in log {
         let value: serde_json::Value = serde_json::from_str(&line).unwrap_or_default();
         for field in ["level", "ts", "msg"] {

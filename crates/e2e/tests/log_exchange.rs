@@ -1,8 +1,8 @@
-//! Our data directory in the hands of official servers, and theirs in ours.
+//! Official servers on Kvorum's data directory, and vice versa.
 //!
-//! Our log is in etcd's format and tells everything from its first entry. Official 3.7.1 replays it
-//! to the same state; older releases do not know the entries of 3.7 and refuse. What they leave
-//! behind in `member/snap` is taken over, or set aside when our own state is as new.
+//! Our WAL uses etcd's format and is complete in these tests. Official 3.7.1 replays it to the same state;
+//! older releases reject the 3.7 entries. Files they leave in `member/snap` are imported, or moved aside if
+//! our state is up to date.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,21 +21,20 @@ use kvorum_proto::etcdserverpb::{
 use kvorum_proto::mvccpb::KeyValue;
 
 const LIMIT: Duration = Duration::from_secs(120);
-/// Long enough for any compaction, expiry and transaction of the load to be in the log.
+/// Enough for the WAL to contain compactions, lease expiries and transactions.
 const WRITES: u64 = 400;
-/// Leases up to this lifetime are left out of comparisons.
+/// Leases with a TTL up to this are excluded from comparisons.
 const ENDS_BY_ITSELF_SECONDS: i64 = 60;
 const OFFICIAL: [Subject; 3] = [
     Subject::Official3423,
     Subject::Official351,
     Subject::Official371,
 ];
-/// What official servers do with our log.
 #[derive(Clone, Copy)]
 enum Verdict {
-    /// They come to the same state.
+    /// The official server reaches the same state.
     Replays,
-    /// They end, and this stands in the log.
+    /// The official server exits and logs this text.
     Refuses(&'static str),
 }
 
@@ -50,7 +49,7 @@ fn official_3_5_1_refuses_our_log_as_that_of_a_newer_cluster() {
     check(Subject::Official351, Verdict::Refuses(text));
 }
 
-/// It ends at the first entry of a kind that came with 3.5.
+/// It panics at the first entry type that was introduced in 3.5.
 #[test]
 fn official_3_4_23_refuses_our_log_as_that_of_a_newer_cluster() {
     check(
@@ -59,37 +58,38 @@ fn official_3_4_23_refuses_our_log_as_that_of_a_newer_cluster() {
     );
 }
 
-/// Kills ours under load and gives the directory it leaves to an official server, and then back.
-fn check(subject: Subject, verdict: Verdict) {
+/// Kills Kvorum under load, starts an official server on a copy of its directory, then starts Kvorum on the
+/// result.
+fn check(subject: Subject, expected: Verdict) {
     let Some(mut official) = Server::prepare(subject, &[]) else {
         return;
     };
-    let mut ours = Server::start(Subject::Kvorum, &[]).expect("ours is always there");
+    let mut ours = Server::start(Subject::Kvorum, &[]).expect("Kvorum is built");
     let load = Load::start(ours.port(), 1, Size::Small);
     while load.acknowledged() < WRITES {
         std::thread::sleep(Duration::from_millis(1));
     }
     ours.kill();
-    // What comes behind it in a copy may be ends of leases, which each server finds in an order of its own.
+    // Later revisions may be lease expiries, whose order differs between servers.
     let last = load.known();
     folder::copy(&ours.data_directory(), &official.data_directory());
-    let mut twin = copy_for_ours(&ours);
-    // The copies are judged below; the load itself must find everything again, too.
+    let mut reference = copy_for_ours(&ours);
+    // The original must also recover every write.
     ours.restart();
     assert_eq!(violations(&load.finish()), Vec::<String>::new());
 
     official.launch();
-    twin.restart();
-    match verdict {
+    reference.restart();
+    match expected {
         Verdict::Refuses(text) => {
             let (status, _) = official.wait_exit();
-            assert!(!status.success(), "it ended as if all were well");
+            assert!(!status.success(), "the official server exited successfully");
             let log = official.log().join("\n");
             assert!(log.contains(text), "no {text:?} in:\n{log}");
         }
         Verdict::Replays => {
             official.wait_ready();
-            assert_same(&twin, &official, last);
+            assert_same(&reference, &official, last);
             put(&official, "by-official");
             official.terminate();
         }
@@ -98,16 +98,16 @@ fn check(subject: Subject, verdict: Verdict) {
     let backend = back.data_directory().join("member/snap/db");
     assert!(backend.exists(), "no {}", backend.display());
     back.restart();
-    assert!(!backend.exists(), "it was taken over or set aside");
-    assert_same(&twin, &back, last);
-    if matches!(verdict, Verdict::Replays) {
+    assert!(!backend.exists(), "the database must be imported or moved aside");
+    assert_same(&reference, &back, last);
+    if matches!(expected, Verdict::Replays) {
         assert_eq!(count(&back, "by-official"), 1);
     }
 }
 
-/// One of ours on a copy of a directory, not started.
+/// Does not start the server.
 fn copy_for_ours(server: &Server) -> Server {
-    let copy = Server::prepare(Subject::Kvorum, &[]).expect("ours is always there");
+    let copy = Server::prepare(Subject::Kvorum, &[]).expect("Kvorum is built");
     folder::copy(&server.data_directory(), &copy.data_directory());
     copy
 }
@@ -118,14 +118,13 @@ fn put(server: &Server, key: &'static str) {
         ..PutRequest::default()
     };
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("connects");
-        let answer: Result<PutResponse, _> = connection.call("etcdserverpb.KV/Put", &request).await;
-        answer.expect("put");
+        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+        let response: Result<PutResponse, _> = connection.call("etcdserverpb.KV/Put", &request).await;
+        response.expect("put");
     });
 }
 
-/// The state of a server at a revision. Leases that end by themselves are left out: they end at a
-/// time of each server's own.
+/// Excludes short leases, because each server expires them at a different time.
 #[derive(Debug, PartialEq)]
 struct State {
     cluster: u64,
@@ -136,15 +135,14 @@ struct State {
     leases: BTreeMap<i64, (i64, BTreeSet<Bytes>)>,
 }
 
-/// Compares two servers at a revision.
 fn assert_same(one: &Server, other: &Server, revision: i64) {
     block_on(async {
-        let one = Connection::open(one.port()).await.expect("connects");
-        let other = Connection::open(other.port()).await.expect("connects");
+        let one = Connection::open(one.port()).await.expect("the server accepts connections");
+        let other = Connection::open(other.port()).await.expect("the server accepts connections");
         assert!(
             // Not every write that is acknowledged changes a key.
             revision > WRITES as i64 / 2,
-            "{revision} is not much to compare"
+            "too few revisions to compare: {revision}"
         );
         assert_eq!(state(&one, revision).await, state(&other, revision).await);
     });
@@ -155,13 +153,13 @@ async fn range(connection: &Connection, key: &'static str) -> RangeResponse {
         key: key.into(),
         ..RangeRequest::default()
     };
-    let answer: Result<RangeResponse, _> = connection.call("etcdserverpb.KV/Range", &request).await;
-    answer.expect("range")
+    let response: Result<RangeResponse, _> = connection.call("etcdserverpb.KV/Range", &request).await;
+    response.expect("range")
 }
 
 fn count(server: &Server, key: &'static str) -> i64 {
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("connects");
+        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
         range(&connection, key).await.count
     })
 }
@@ -213,20 +211,20 @@ async fn leases(connection: &Connection) -> BTreeMap<i64, (i64, BTreeSet<Bytes>)
     leases
 }
 
-/// It finds the log locked and ends. The backend file that it makes before is left behind, which
-/// ours sets aside at its next start; nothing else is changed, and nothing is lost.
+/// An official server creates `member/snap/db` before it finds the WAL locked. That leftover must not keep
+/// Kvorum from restarting.
 #[test]
 fn official_servers_give_way_to_ours_on_the_same_directory() {
     for subject in OFFICIAL {
         let Some(official) = Server::prepare(subject, &[]) else {
             continue;
         };
-        let mut ours = Server::start(Subject::Kvorum, &[]).expect("ours is always there");
+        let mut ours = Server::start(Subject::Kvorum, &[]).expect("Kvorum is built");
         put(&ours, "before");
         let mut second = Process::spawn(&mut official.command_on(&ours.data_directory()));
-        let (status, _) = second.wait_exit(LIMIT).expect("it does not wait for ever");
+        let (status, _) = second.wait_exit(LIMIT).expect("the official server exits");
         let log = second.lines().join("\n");
-        assert!(!status.success(), "{subject:?} ran beside ours:\n{log}");
+        assert!(!status.success(), "{subject:?} ignored the lock:\n{log}");
         assert!(log.contains("file already locked"), "{subject:?}:\n{log}");
         put(&ours, "after");
         let before = revision_of(&ours);
@@ -240,9 +238,9 @@ fn official_servers_give_way_to_ours_on_the_same_directory() {
 
 fn revision_of(server: &Server) -> i64 {
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("connects");
-        let answer = range(&connection, "any").await;
-        answer.header.expect("a header").revision
+        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+        let response = range(&connection, "any").await;
+        response.header.expect("a header").revision
     })
 }
 
@@ -253,7 +251,7 @@ fn ours_gives_way_to_an_official_server_on_the_same_directory() {
             continue;
         };
         put(&official, "before");
-        let ours = Server::prepare(Subject::Kvorum, &[]).expect("ours is always there");
+        let ours = Server::prepare(Subject::Kvorum, &[]).expect("Kvorum is built");
         let mut second = Process::spawn(&mut ours.command_on(&official.data_directory()));
         let waits = second.wait_for("taken by another process", 0, LIMIT);
         assert!(

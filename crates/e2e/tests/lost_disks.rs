@@ -1,4 +1,4 @@
-//! Members that come back with another disk than they had: empty, an old copy, or restored from a snapshot.
+//! Members that restart with a different disk: empty, stale, or restored from a snapshot.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,18 +9,18 @@ use kvorum_e2e::cluster::Cluster;
 use kvorum_e2e::peers::{self, Subject, peer};
 use kvorum_e2e::process::run;
 
-/// How long a line of the log or a command may take.
+/// Timeout for a log line or a command.
 const LIMIT: Duration = Duration::from_secs(120);
 
 const BOOTSTRAPPED: &str = "has already been bootstrapped";
 
 fn text(path: &Path) -> &str {
-    path.to_str().expect("folders of tests are text")
+    path.to_str().expect("a UTF-8 path")
 }
 
 fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).expect("a folder");
-    for entry in fs::read_dir(from).expect("a folder") {
+    fs::create_dir_all(to).expect("a directory");
+    for entry in fs::read_dir(from).expect("a directory") {
         let path = entry.expect("an entry").path();
         let target = to.join(path.file_name().expect("a name"));
         if path.is_dir() {
@@ -31,25 +31,25 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Waits until a member has ended by itself, and says why.
-fn why_it_ended(cluster: &mut Cluster, place: usize) -> String {
-    let (status, _) = cluster.wait_exit(place);
-    let log = cluster.log(place);
+/// Waits for exit code 1 and returns the last log line.
+fn why_it_ended(cluster: &mut Cluster, member: usize) -> String {
+    let (status, _) = cluster.wait_exit(member);
+    let log = cluster.log(member);
     assert_eq!(status.code(), Some(1), "{}", log.join("\n"));
     log.last().expect("a last line").clone()
 }
 
-/// The commands that a member printed for its replacement, as words.
+/// Extracts the commands in backticks and splits each into words.
 fn commands(line: &str) -> Vec<Vec<String>> {
     let quoted = line.split('`').skip(1).step_by(2);
     let words = |command: &str| command.split(' ').map(str::to_owned).collect();
     quoted.map(words).collect()
 }
 
-/// Replaces a member by the very commands that it printed.
-fn replace(cluster: &mut Cluster, place: usize, line: &str) {
+/// Runs the commands from the member's error message.
+fn replace(cluster: &mut Cluster, member: usize, line: &str) {
     let commands = commands(line);
-    let name = format!("n{place}");
+    let name = format!("n{member}");
     assert_eq!(commands.len(), 2, "{line}");
     assert_eq!(commands[0][..3], ["etcdctl", "member", "remove"], "{line}");
     assert_eq!(
@@ -61,24 +61,23 @@ fn replace(cluster: &mut Cluster, place: usize, line: &str) {
         let words: Vec<&str> = command[1..].iter().map(String::as_str).collect();
         cluster.change(&words);
     }
-    let _ = fs::remove_dir_all(cluster.data_directory(place));
+    let _ = fs::remove_dir_all(cluster.data_directory(member));
     let list = cluster.list();
     let joins = [
         "--initial-cluster",
         &list,
         "--initial-cluster-state=existing",
     ];
-    cluster.replace_flags(place, &joins);
-    cluster.launch(place);
-    cluster.wait_ready(place);
+    cluster.replace_flags(member, &joins);
+    cluster.launch(member);
+    cluster.wait_ready(member);
     cluster.same_hash();
 }
 
-/// Has a member found a new cluster, as its flags said at first.
-fn found_again(cluster: &mut Cluster, place: usize) {
+fn found_again(cluster: &mut Cluster, member: usize) {
     let list = cluster.list();
-    cluster.replace_flags(place, &["--initial-cluster", &list]);
-    cluster.launch(place);
+    cluster.replace_flags(member, &["--initial-cluster", &list]);
+    cluster.launch(member);
 }
 
 fn save(cluster: &Cluster) -> PathBuf {
@@ -89,18 +88,17 @@ fn save(cluster: &Cluster) -> PathBuf {
     file
 }
 
-/// Makes a member's data directory from a snapshot.
-fn restore(cluster: &Cluster, place: usize, tool: &Path, file: &Path, flags: &[&str]) {
+fn restore(cluster: &Cluster, member: usize, tool: &Path, file: &Path, flags: &[&str]) {
     let (data, list, url) = (
-        cluster.data_directory(place),
+        cluster.data_directory(member),
         cluster.list(),
-        cluster.peer_url(place),
+        cluster.peer_url(member),
     );
     let _ = fs::remove_dir_all(&data);
     let mut command = Command::new(tool);
     command
         .args(["snapshot", "restore", text(file), "--data-dir", text(&data)])
-        .args(["--name", &format!("n{place}"), "--initial-cluster", &list])
+        .args(["--name", &format!("n{member}"), "--initial-cluster", &list])
         .args(["--initial-advertise-peer-urls", &url])
         .args(flags);
     let outcome = run(&mut command, "", LIMIT);
@@ -123,11 +121,11 @@ fn replaced_member_that_loses_its_disk_again_does_not_found_a_cluster() {
         cluster.kill(2);
         cluster.wipe(2);
         found_again(&mut cluster, 2);
-        let why = why_it_ended(&mut cluster, 2);
-        assert!(why.contains(BOOTSTRAPPED), "{why}");
+        let error = why_it_ended(&mut cluster, 2);
+        assert!(error.contains(BOOTSTRAPPED), "{error}");
         let log = cluster.data_directory(2).join("member/wal");
-        assert!(!log.exists(), "nothing was founded");
-        replace(&mut cluster, 2, &why);
+        assert!(!log.exists(), "no WAL may be created");
+        replace(&mut cluster, 2, &error);
     }
 }
 
@@ -140,30 +138,30 @@ fn old_copy_of_a_disk_stops_its_member() {
     put_some(&cluster, "k", 5);
     cluster.same_hash();
     cluster.kill(2);
-    let kept = cluster.folder().join("kept");
-    copy(&cluster.data_directory(2), &kept);
+    let backup = cluster.folder().join("kept");
+    copy(&cluster.data_directory(2), &backup);
     cluster.launch(2);
     cluster.wait_ready(2);
     put_some(&cluster, "later", 5);
     cluster.same_hash();
 
-    // Only the leader that it had remembers how far it was, and the lead may move on a busy machine.
+    // Only the same leader remembers the member's progress, so retry if an election intervenes.
     let old = "is an old copy";
     for _ in 0..10 {
         cluster.kill(2);
         cluster.wipe(2);
-        copy(&kept, &cluster.data_directory(2));
+        copy(&backup, &cluster.data_directory(2));
         let from = cluster.log(2).len();
         cluster.launch(2);
-        let is_refused = cluster.wait("an end or a start", || {
+        let is_refused = cluster.wait("rejection or successful startup", || {
             let log = cluster.log(2).split_off(from);
-            let says = |text| log.iter().any(|line| line.contains(text));
-            (says(old) || says("ready to serve client requests")).then(|| says(old))
+            let logged = |text| log.iter().any(|line| line.contains(text));
+            (logged(old) || logged("ready to serve client requests")).then(|| logged(old))
         });
         if is_refused {
-            let why = why_it_ended(&mut cluster, 2);
-            assert!(why.contains(old), "{why}");
-            return replace(&mut cluster, 2, &why);
+            let error = why_it_ended(&mut cluster, 2);
+            assert!(error.contains(old), "{error}");
+            return replace(&mut cluster, 2, &error);
         }
         put_some(&cluster, "again", 5);
         cluster.same_hash();
@@ -171,7 +169,7 @@ fn old_copy_of_a_disk_stops_its_member() {
     panic!("an old copy of the disk was never recognized");
 }
 
-/// The power is back, and a member without its disk is up first: nobody can tell it yet.
+/// After a power outage the wiped member starts first, so no peer can reject it yet.
 #[test]
 fn member_that_founds_alone_stops_when_its_peers_know_it() {
     let Some(mut cluster) = Cluster::start(&[Subject::Kvorum; 3], &[]) else {
@@ -179,23 +177,23 @@ fn member_that_founds_alone_stops_when_its_peers_know_it() {
     };
     put_some(&cluster, "k", 5);
     let (hash, revision) = cluster.same_hash();
-    for place in 0..3 {
-        cluster.kill(place);
+    for member in 0..3 {
+        cluster.kill(member);
     }
     cluster.wipe(2);
     cluster.launch(2);
     assert!(cluster.logs(2, "starting local member", LIMIT));
     cluster.launch(0);
-    let why = why_it_ended(&mut cluster, 2);
-    assert!(why.contains("already been bootstrapped"), "{why}");
+    let error = why_it_ended(&mut cluster, 2);
+    assert!(error.contains("already been bootstrapped"), "{error}");
     cluster.launch(1);
     cluster.wait_ready(0);
     cluster.wait_ready(1);
     assert_eq!(cluster.same_hash(), (hash, revision));
-    replace(&mut cluster, 2, &why);
+    replace(&mut cluster, 2, &error);
 }
 
-/// Restores one member of a running cluster under its old name: it must not take part.
+/// Restores one member of a running cluster under its old name.
 fn restore_one(others: Subject, flags: &[&str]) {
     let subjects = [others, others, Subject::Kvorum];
     let Some(mut cluster) = Cluster::start(&subjects, &[]) else {
@@ -209,7 +207,7 @@ fn restore_one(others: Subject, flags: &[&str]) {
         cluster.kill(2);
         restore(&cluster, 2, &peers::etcdutl(), &file, flags);
         if restarted {
-            // Nobody remembers how far it was, nor answers it at first.
+            // The peers forget its progress and are unreachable when it starts.
             cluster.kill(0);
             cluster.kill(1);
         }
@@ -219,13 +217,13 @@ fn restore_one(others: Subject, flags: &[&str]) {
             cluster.launch(0);
             cluster.launch(1);
         }
-        let why = why_it_ended(&mut cluster, 2);
-        assert!(why.contains("already been bootstrapped"), "{why}");
+        let error = why_it_ended(&mut cluster, 2);
+        assert!(error.contains("already been bootstrapped"), "{error}");
         cluster.wait_ready(0);
         cluster.wait_ready(1);
         assert_eq!(cluster.same_hash(), before);
         if restarted {
-            replace(&mut cluster, 2, &why);
+            replace(&mut cluster, 2, &error);
         }
     }
 }
@@ -250,47 +248,46 @@ fn two_restored_members_do_not_outvote_the_one_with_the_data() {
     let file = save(&cluster);
     put_some(&cluster, "later", 5);
     let (_, revision) = cluster.same_hash();
-    for place in 1..3 {
-        cluster.kill(place);
-        restore(&cluster, place, &peers::etcdutl(), &file, &[]);
+    for member in 1..3 {
+        cluster.kill(member);
+        restore(&cluster, member, &peers::etcdutl(), &file, &[]);
     }
-    for place in 1..3 {
-        cluster.launch(place);
+    for member in 1..3 {
+        cluster.launch(member);
     }
-    for place in 1..3 {
-        let why = why_it_ended(&mut cluster, place);
-        assert!(why.contains("already been bootstrapped"), "{why}");
+    for member in 1..3 {
+        let error = why_it_ended(&mut cluster, member);
+        assert!(error.contains("already been bootstrapped"), "{error}");
     }
     let get = ["get", "later4", "--consistency=s", "--print-value-only"];
     assert_eq!(cluster.must_on(0, &get), "v\n");
-    assert_eq!(cluster.standing(0).expect("it answers").revision, revision);
+    assert_eq!(cluster.standing(0).expect("the member reports its status").revision, revision);
 }
 
-/// A member that was never started has nothing that it could have forgotten, but its state may be the wrong one.
+/// A member that never ran cannot have lost entries, but its restored state may still be wrong.
 #[test]
 fn restored_member_that_was_never_started_is_refused() {
     let Some(mut cluster) = Cluster::prepare(&[Subject::Kvorum; 3], &[]) else {
         return;
     };
-    for place in 0..2 {
-        cluster.launch(place);
+    for member in 0..2 {
+        cluster.launch(member);
     }
-    for place in 0..2 {
-        cluster.wait_ready(place);
+    for member in 0..2 {
+        cluster.wait_ready(member);
     }
     put_some(&cluster, "k", 5);
     let file = save(&cluster);
     let before = cluster.same_hash();
     restore(&cluster, 2, &peers::etcdutl(), &file, &[]);
     cluster.launch(2);
-    let why = why_it_ended(&mut cluster, 2);
-    assert!(why.contains("was restored from a snapshot"), "{why}");
+    let error = why_it_ended(&mut cluster, 2);
+    assert!(error.contains("was restored from a snapshot"), "{error}");
     assert_eq!(cluster.same_hash(), before);
-    replace(&mut cluster, 2, &why);
+    replace(&mut cluster, 2, &error);
 }
 
-/// All members come from one snapshot, by our tool and the official one; the third starts when the others have gone on and
-/// compacted. `last`: what it has by then.
+/// Restores all members from one snapshot, each with its own etcdutl. The third starts late.
 fn restore_all(subjects: [Subject; 3], last: Last) {
     let Some(official) = peer("etcd-3.7.1", "etcdutl") else {
         return;
@@ -300,21 +297,21 @@ fn restore_all(subjects: [Subject; 3], last: Last) {
     };
     put_some(&cluster, "k", 10);
     let file = save(&cluster);
-    for (place, subject) in subjects.into_iter().enumerate() {
-        cluster.kill(place);
+    for (member, subject) in subjects.into_iter().enumerate() {
+        cluster.kill(member);
         let ours = peers::etcdutl();
         let tool = if subject == Subject::Kvorum {
             &ours
         } else {
             &official
         };
-        restore(&cluster, place, tool, &file, &[]);
+        restore(&cluster, member, tool, &file, &[]);
     }
-    for place in 0..2 {
-        cluster.launch(place);
+    for member in 0..2 {
+        cluster.launch(member);
     }
-    for place in 0..2 {
-        cluster.wait_ready(place);
+    for member in 0..2 {
+        cluster.wait_ready(member);
     }
     put_some(&cluster, "after", 3);
     if last == Last::Compacted {
@@ -329,22 +326,21 @@ fn restore_all(subjects: [Subject; 3], last: Last) {
     cluster.wait_ready(2);
     put_some(&cluster, "all", 3);
     cluster.same_hash();
-    for place in 0..3 {
-        cluster.restart(place);
+    for member in 0..3 {
+        cluster.restart(member);
     }
     cluster.same_hash();
     let list = cluster.must(&["member", "list"]);
     assert_eq!(list.matches(", started, ").count(), 3, "{list}");
 }
 
-/// What the last member of a restored cluster finds.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Last {
-    /// The others have gone on a little.
+    /// The others have committed a few more writes.
     Late,
     /// The others have compacted their log.
     Compacted,
-    /// Its directory was forgotten in the restore.
+    /// Its data directory was not restored.
     Empty,
 }
 
@@ -365,7 +361,7 @@ fn member_that_was_forgotten_in_a_restore_gets_the_data() {
     restore_all([Subject::Kvorum; 3], Last::Empty);
 }
 
-/// The leader has told a client that the write is there, and the follower has not heard yet that it is committed.
+/// The leader has acknowledged the write, but the follower has not yet learned that it is committed.
 #[test]
 fn survivor_keeps_the_last_acknowledged_write() {
     let Some(mut cluster) = Cluster::start(&[Subject::Kvorum; 2], &[]) else {
@@ -384,7 +380,8 @@ fn survivor_keeps_the_last_acknowledged_write() {
     assert_eq!(cluster.must(&["member", "list"]).lines().count(), 1);
 }
 
-/// Two were restored and have gone on while the third was away. Their terms and indexes are those of its own history.
+/// Two members were restored and continued while the third was down. Their terms and indexes collide with its
+/// history.
 #[test]
 fn member_that_missed_a_restore_keeps_its_data() {
     let Some(mut cluster) = Cluster::start(&[Subject::Kvorum; 3], &[]) else {
@@ -394,26 +391,26 @@ fn member_that_missed_a_restore_keeps_its_data() {
     let file = save(&cluster);
     put_some(&cluster, "later", 5);
     cluster.same_hash();
-    for place in 0..3 {
-        cluster.terminate(place);
+    for member in 0..3 {
+        cluster.terminate(member);
     }
-    for place in 1..3 {
-        restore(&cluster, place, &peers::etcdutl(), &file, &[]);
-        cluster.launch(place);
+    for member in 1..3 {
+        restore(&cluster, member, &peers::etcdutl(), &file, &[]);
+        cluster.launch(member);
     }
-    for place in 1..3 {
-        cluster.wait_ready(place);
+    for member in 1..3 {
+        cluster.wait_ready(member);
     }
     put_some(&cluster, "other", 20);
     let (hash, revision) = cluster.same_hash();
     cluster.launch(0);
-    let why = why_it_ended(&mut cluster, 0);
-    assert!(why.contains("different histories"), "{why}");
+    let error = why_it_ended(&mut cluster, 0);
+    assert!(error.contains("different histories"), "{error}");
     assert_eq!(cluster.same_hash(), (hash, revision));
-    for place in 1..3 {
-        cluster.kill(place);
+    for member in 1..3 {
+        cluster.kill(member);
     }
-    // Its data is whole.
+    // Its data is intact.
     cluster.replace_flags(0, &["--force-new-cluster"]);
     cluster.launch(0);
     cluster.wait_ready(0);
@@ -444,7 +441,7 @@ fn member_restarts_beside_a_survivor_that_split_off() {
     assert!(log.contains("permanently removed"), "{log}");
 }
 
-/// It answers its peers while it waits for a leader, and knows nobody until it has one.
+/// A joining member responds to peers before there is a leader, but has an empty membership until then.
 #[test]
 fn member_that_joins_early_holds_up_no_first_election() {
     let Some(mut cluster) = Cluster::prepare(&[Subject::Kvorum; 3], &[]) else {
@@ -452,12 +449,12 @@ fn member_that_joins_early_holds_up_no_first_election() {
     };
     cluster.add_flags(1, &["--initial-cluster-state=existing"]);
     cluster.launch(0);
-    // It answers from now on.
+    // The peer port is serving after this line.
     assert!(cluster.logs(0, "started remote peer", LIMIT));
     cluster.launch(1);
     assert!(cluster.logs(1, "joining a running cluster", LIMIT));
     cluster.launch(2);
-    for place in 0..3 {
-        cluster.wait_ready(place);
+    for member in 0..3 {
+        cluster.wait_ready(member);
     }
 }

@@ -1,4 +1,4 @@
-//! The service manager on each kind of socket that `NOTIFY_SOCKET` may name. The kind with a path is in `service_rules`.
+//! systemd notification for each kind of `NOTIFY_SOCKET`. `service_rules` covers file system sockets.
 
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -17,11 +17,11 @@ fn readiness_is_told_to_an_abstract_socket(subject: Subject) {
     let Some(server) = Server::prepare(subject, &[]) else {
         return;
     };
-    // Nobody else has this folder, so nobody else has the name.
+    // The directory path makes the socket name unique.
     let name = server.data_directory().display().to_string();
     let address = SocketAddr::from_abstract_name(&name).expect("a short name");
     let socket = UnixDatagram::bind_addr(&address).expect("a socket");
-    socket.set_read_timeout(Some(LIMIT)).expect("a limit");
+    socket.set_read_timeout(Some(LIMIT)).expect("the timeout is set");
     let mut command = server.command(server.port());
     let mut process = Process::spawn(command.env("NOTIFY_SOCKET", format!("@{name}")));
     let mut message = [0; 64];
@@ -40,11 +40,11 @@ fn sockets_of_other_kinds_do_not_hold_the_server_up() {
         ("", "successfully notified init daemon"),
         ("@nobody listens", "failed to notify systemd for readiness"),
     ] {
-        let server = Server::prepare(Subject::Kvorum, &[]).expect("it is built");
+        let server = Server::prepare(Subject::Kvorum, &[]).expect("Kvorum is built");
         let mut command = server.command(server.port());
         let mut process = Process::spawn(command.env("NOTIFY_SOCKET", socket));
-        let told = process.wait_for(line, 0, LIMIT);
-        assert!(told.is_some(), "{socket}: {}", process.lines().join("\n"));
+        let logged = process.wait_for(line, 0, LIMIT);
+        assert!(logged.is_some(), "{socket}: {}", process.lines().join("\n"));
         assert!(process.is_running(), "{socket}");
         process.kill();
     }

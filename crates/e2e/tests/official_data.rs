@@ -1,5 +1,4 @@
-//! The ways between worlds: directories and snapshots of official servers come in, ours go out, and
-//! the hash of the history says that nothing changed on the way.
+//! Migration of data directories and snapshots between official etcd and Kvorum, verified with HashKV.
 
 use std::fs;
 use std::path::Path;
@@ -43,11 +42,10 @@ fn a_directory_of_3_7_comes_in_and_goes_out() {
     there_and_back(Subject::Official371, "3.7.1");
 }
 
-/// What a server holds, as far as its clients can see.
 #[derive(Debug, PartialEq)]
 struct Seen {
     hash: (u32, i64, i64),
-    /// Leases with their keys.
+    /// Lease IDs and their key counts.
     leases: Vec<(i64, usize)>,
     alarms: usize,
     member: u64,
@@ -56,20 +54,20 @@ struct Seen {
 fn look(server: &Server) -> Seen {
     let port = server.port();
     block_on(async {
-        let connection = Connection::open(port).await.expect("connects");
+        let connection = Connection::open(port).await.expect("the server accepts connections");
         let hash = official::hash_kv(port).await.expect("a hash");
         let method = "etcdserverpb.Lease/LeaseLeases";
         let leases = LeaseLeasesRequest {};
         let leases: LeaseLeasesResponse = connection.call(method, &leases).await.expect("leases");
         let mut ids: Vec<i64> = leases.leases.iter().map(|lease| lease.id).collect();
         ids.sort_unstable();
-        let mut seen = Vec::new();
+        let mut key_counts = Vec::new();
         for id in ids {
-            let asked = LeaseTimeToLiveRequest { id, keys: true };
+            let request = LeaseTimeToLiveRequest { id, keys: true };
             let method = "etcdserverpb.Lease/LeaseTimeToLive";
-            let told: LeaseTimeToLiveResponse =
-                connection.call(method, &asked).await.expect("a lease");
-            seen.push((id, told.keys.len()));
+            let response: LeaseTimeToLiveResponse =
+                connection.call(method, &request).await.expect("a lease");
+            key_counts.push((id, response.keys.len()));
         }
         let alarm = AlarmRequest {
             action: AlarmAction::Get as i32,
@@ -77,25 +75,24 @@ fn look(server: &Server) -> Seen {
         };
         let method = "etcdserverpb.Maintenance/Alarm";
         let alarms: AlarmResponse = connection.call(method, &alarm).await.expect("alarms");
-        let asked = MemberListRequest::default();
+        let request = MemberListRequest::default();
         let method = "etcdserverpb.Cluster/MemberList";
-        let members: MemberListResponse = connection.call(method, &asked).await.expect("members");
+        let members: MemberListResponse = connection.call(method, &request).await.expect("members");
         Seen {
             hash,
-            leases: seen,
+            leases: key_counts,
             alarms: alarms.alarms.len(),
             member: members.members[0].id,
         }
     })
 }
 
-/// Users that an official server knows.
 fn users(server: &Server) -> Vec<String> {
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("connects");
+        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
         let method = "etcdserverpb.Auth/UserList";
-        let asked = AuthUserListRequest {};
-        let users: AuthUserListResponse = connection.call(method, &asked).await.expect("users");
+        let request = AuthUserListRequest {};
+        let users: AuthUserListResponse = connection.call(method, &request).await.expect("users");
         users.users
     })
 }
@@ -105,21 +102,21 @@ fn etcdutl(arguments: &[&str]) -> Outcome {
 }
 
 fn text(path: &Path) -> &str {
-    path.to_str().expect("a path of ours is text")
+    path.to_str().expect("a UTF-8 path")
 }
 
-/// A killed official server with a torn log comes to ours, and ours goes back to it.
+/// Takes over the directory of a killed official server with a torn tail, then migrates it back.
 fn there_and_back(subject: Subject, version: &str) {
     let Some(mut theirs) = Server::start(subject, &["--snapshot-count", "15"]) else {
         return;
     };
-    block_on(official::fill(theirs.port())).expect("the server takes the content");
+    block_on(official::fill(theirs.port())).expect("the test data is written");
     block_on(official::raise_alarm(theirs.port())).expect("an alarm");
     let before = look(&theirs);
     theirs.kill();
     official::tear(&theirs.last_wal());
 
-    let mut ours = Server::prepare(Subject::Kvorum, &[]).expect("ours is always there");
+    let mut ours = Server::prepare(Subject::Kvorum, &[]).expect("Kvorum is built");
     folder::copy(&theirs.data_directory(), &ours.data_directory());
     ours.launch();
     ours.wait_ready();
@@ -128,12 +125,12 @@ fn there_and_back(subject: Subject, version: &str) {
     assert!(member.join("official-1/db").exists());
     assert!(!member.join("snap").exists());
     assert_eq!(look(&ours), before);
-    // What came in is as durable as what is written here.
+    // Imported data survives a restart.
     ours.restart();
     assert_eq!(look(&ours), before);
     disarm(&ours, before.member);
     block_on(async {
-        let connection = Connection::open(ours.port()).await.expect("connects");
+        let connection = Connection::open(ours.port()).await.expect("the server accepts connections");
         let put = official::put_one(&connection, "by-ours", vec![7; 100]);
         put.await.expect("a put");
     });
@@ -141,12 +138,12 @@ fn there_and_back(subject: Subject, version: &str) {
     let data = ours.data_directory();
     let line = ["migrate", "--data-dir", text(&data), "--to-etcd", version];
     let busy = etcdutl(&line);
-    assert_eq!(busy.code, Some(1), "a server runs on it: {busy:?}");
+    assert_eq!(busy.code, Some(1), "migrate must fail while the server runs: {busy:?}");
     ours.terminate();
     let outcome = etcdutl(&line);
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
 
-    let mut back = Server::prepare(subject, &[]).expect("it was there before");
+    let mut back = Server::prepare(subject, &[]).expect("the release is installed");
     folder::copy(&data, &back.data_directory());
     back.launch();
     back.wait_ready();
@@ -154,8 +151,8 @@ fn there_and_back(subject: Subject, version: &str) {
     assert_eq!(users(&back), [official::USER]);
     back.terminate();
 
-    // And in again, from a directory in which both have been.
-    let mut again = Server::prepare(Subject::Kvorum, &[]).expect("ours is always there");
+    // Take over the same directory a second time.
+    let mut again = Server::prepare(Subject::Kvorum, &[]).expect("Kvorum is built");
     folder::copy(&back.data_directory(), &again.data_directory());
     again.launch();
     again.wait_ready();
@@ -164,7 +161,7 @@ fn there_and_back(subject: Subject, version: &str) {
 
 fn disarm(server: &Server, member_id: u64) {
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("connects");
+        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
         let alarm = AlarmRequest {
             action: AlarmAction::Deactivate as i32,
             member_id,
@@ -175,7 +172,6 @@ fn disarm(server: &Server, member_id: u64) {
     });
 }
 
-/// The same snapshot and the same flags give the same member, whichever tool made it.
 #[test]
 fn a_snapshot_is_restored_as_by_the_official_tool() {
     let Some(official_tool) = peer("etcd-3.7.1", "etcdutl") else {
@@ -189,10 +185,10 @@ fn a_snapshot_is_restored_as_by_the_official_tool() {
         let Some(mut server) = Server::start(subject, &[]) else {
             continue;
         };
-        block_on(official::fill(server.port())).expect("the server takes the content");
+        block_on(official::fill(server.port())).expect("the test data is written");
         let saved = server.data_directory().with_file_name("saved");
         let file = block_on(official::snapshot(server.port())).expect("a snapshot");
-        fs::write(&saved, file).expect("the disk takes it");
+        fs::write(&saved, file).expect("the write succeeds");
         server.terminate();
         let database = server.data_directory().join("member/snap/db");
         for (file, flags) in [
@@ -210,7 +206,7 @@ fn a_snapshot_is_restored_as_by_the_official_tool() {
             ),
         ] {
             let restored = |subject, tool: &Path| {
-                let mut server = Server::prepare(subject, &[]).expect("it is there");
+                let mut server = Server::prepare(subject, &[]).expect("the binary is installed");
                 let data = server.data_directory();
                 let line = ["snapshot", "restore", text(file), "--data-dir", text(&data)];
                 let line = [&line[..], flags].concat();
@@ -218,22 +214,22 @@ fn a_snapshot_is_restored_as_by_the_official_tool() {
                 assert_eq!(outcome.code, Some(0), "{outcome:?}");
                 server.launch();
                 server.wait_ready();
-                let seen = look(&server);
+                let observed = look(&server);
                 server.terminate();
-                seen
+                observed
             };
             let expected = restored(Subject::Official371, &official_tool);
             let found = restored(Subject::Kvorum, &peers::etcdutl());
             assert_eq!(found, expected, "{subject:?} {flags:?}");
-            // Official servers' directories come in, restored ones too.
+            // Kvorum also takes over a directory restored by the official tool.
             let theirs = restored(Subject::Kvorum, &official_tool);
             assert_eq!(theirs, expected, "{subject:?} {flags:?}");
         }
     }
 }
 
-/// `snapshot restore` of 3.4 leaves the members of the old cluster in the database, where releases
-/// before 3.6 do not look. Ours would wait for their votes.
+/// `snapshot restore` in 3.4 leaves the old members in the database, which releases before 3.6 ignore. Kvorum
+/// must not wait for their votes.
 #[test]
 fn member_restored_by_the_tool_of_3_4_starts_alone() {
     let subject = Subject::Official3423;
@@ -245,11 +241,11 @@ fn member_restored_by_the_tool_of_3_4_starts_alone() {
     let before = cluster.same_hash();
     drop(cluster);
 
-    let mut restored = Server::prepare(subject, &[]).expect("it was there before");
-    let tool = peer("etcd-3.4.23", "etcdctl").expect("its server is there");
+    let mut restored = Server::prepare(subject, &[]).expect("the release is installed");
+    let tool = peer("etcd-3.4.23", "etcdctl").expect("the release is installed");
     let data = restored.data_directory();
     let saved = data.with_file_name("saved");
-    fs::write(&saved, file).expect("the disk takes it");
+    fs::write(&saved, file).expect("the write succeeds");
     let mut restore = Command::new(tool);
     restore
         .env("ETCDCTL_API", "3")
@@ -264,7 +260,7 @@ fn member_restored_by_the_tool_of_3_4_starts_alone() {
     restored.wait_ready();
     restored.terminate();
 
-    let mut ours = Server::prepare(Subject::Kvorum, &[]).expect("ours is always there");
+    let mut ours = Server::prepare(Subject::Kvorum, &[]).expect("Kvorum is built");
     folder::copy(&data, &ours.data_directory());
     ours.launch();
     ours.wait_ready();
@@ -272,7 +268,7 @@ fn member_restored_by_the_tool_of_3_4_starts_alone() {
     assert_eq!((u64::from(hash), revision), before);
 }
 
-/// The database still says of the old members that they have started, and the new ones have the same IDs.
+/// The database still marks the old members as started, and the new ones have the same IDs.
 #[test]
 fn members_restored_by_the_tool_of_3_4_found_a_cluster_of_ours() {
     let subject = Subject::Official3423;
@@ -282,15 +278,15 @@ fn members_restored_by_the_tool_of_3_4_found_a_cluster_of_ours() {
     cluster.put("key", "value");
     let file = block_on(official::snapshot(cluster.client_port(0))).expect("a snapshot");
     let before = cluster.same_hash();
-    let tool = peer("etcd-3.4.23", "etcdctl").expect("its server is there");
+    let tool = peer("etcd-3.4.23", "etcdctl").expect("the release is installed");
     let list = cluster.list();
-    for place in 0..3 {
-        cluster.terminate(place);
-        let data = cluster.data_directory(place);
+    for member in 0..3 {
+        cluster.terminate(member);
+        let data = cluster.data_directory(member);
         fs::remove_dir_all(&data).expect("a directory");
         let saved = data.with_extension("saved");
-        fs::write(&saved, &file).expect("the disk takes it");
-        let (name, url) = (format!("n{place}"), cluster.peer_url(place));
+        fs::write(&saved, &file).expect("the write succeeds");
+        let (name, url) = (format!("n{member}"), cluster.peer_url(member));
         let mut restore = Command::new(&tool);
         restore
             .env("ETCDCTL_API", "3")
@@ -304,18 +300,17 @@ fn members_restored_by_the_tool_of_3_4_found_a_cluster_of_ours() {
         ]);
         let outcome = run(&mut restore, "", LIMIT);
         assert_eq!(outcome.code, Some(0), "{outcome:?}");
-        let ours = cluster.replace_binary(place, Subject::Kvorum);
-        ours.expect("ours is always there");
+        let ours = cluster.replace_binary(member, Subject::Kvorum);
+        ours.expect("Kvorum is built");
     }
     cluster.launch_all();
-    for place in 0..3 {
-        cluster.wait_ready(place);
+    for member in 0..3 {
+        cluster.wait_ready(member);
     }
     assert_eq!(cluster.same_hash(), before);
 }
 
-/// Each member is restored by itself, ours by our tool and official ones by theirs; together they
-/// are a cluster with the content of the snapshot.
+/// Each member is restored separately with its own implementation's etcdutl.
 #[test]
 fn members_restored_from_one_snapshot_are_a_cluster() {
     use Subject::{Kvorum, Official371};
@@ -325,20 +320,20 @@ fn members_restored_from_one_snapshot_are_a_cluster() {
     let Some(mut source) = Server::start(Official371, &[]) else {
         return;
     };
-    block_on(official::fill(source.port())).expect("the server takes the content");
+    block_on(official::fill(source.port())).expect("the test data is written");
     let (hash, revision, _) = block_on(official::hash_kv(source.port())).expect("a hash");
     let saved = source.data_directory().with_file_name("saved");
     let file = block_on(official::snapshot(source.port())).expect("a snapshot");
-    fs::write(&saved, file).expect("the disk takes it");
+    fs::write(&saved, file).expect("the write succeeds");
     source.terminate();
     for subjects in [[Kvorum; 3], [Kvorum, Official371, Kvorum]] {
         let Some(mut cluster) = Cluster::prepare(&subjects, &[]) else {
             return;
         };
         let list = cluster.list();
-        for (place, subject) in subjects.into_iter().enumerate() {
-            let data = cluster.data_directory(place);
-            let (name, url) = (format!("n{place}"), cluster.peer_url(place));
+        for (member, subject) in subjects.into_iter().enumerate() {
+            let data = cluster.data_directory(member);
+            let (name, url) = (format!("n{member}"), cluster.peer_url(member));
             let mut command = Command::new(match subject {
                 Kvorum => peers::etcdutl(),
                 _ => official_tool.clone(),
@@ -354,10 +349,10 @@ fn members_restored_from_one_snapshot_are_a_cluster() {
             command.args(["--initial-advertise-peer-urls", &url]);
             let outcome = run(&mut command, "", LIMIT);
             assert_eq!(outcome.code, Some(0), "{outcome:?}");
-            cluster.launch(place);
+            cluster.launch(member);
         }
-        for place in 0..subjects.len() {
-            cluster.wait_ready(place);
+        for member in 0..subjects.len() {
+            cluster.wait_ready(member);
         }
         assert_eq!(
             cluster.same_hash(),
@@ -372,24 +367,23 @@ fn members_restored_from_one_snapshot_are_a_cluster() {
     }
 }
 
-/// Each member is stopped and started as one of ours on the same directory, and one goes back, while
-/// the others serve.
+/// Switches each member to Kvorum, and one back, while the others keep serving.
 #[test]
 fn members_of_a_cluster_come_in_and_go_out_one_by_one() {
     let Some(mut cluster) = Cluster::start(&[Subject::Official371; 3], &[]) else {
         return;
     };
     let put = |cluster: &Cluster, key: &str| cluster.put(key, "value");
-    for place in 0..3 {
-        put(&cluster, &format!("before/{place}"));
-        cluster.terminate(place);
-        put(&cluster, &format!("meanwhile/{place}"));
+    for member in 0..3 {
+        put(&cluster, &format!("before/{member}"));
+        cluster.terminate(member);
+        put(&cluster, &format!("meanwhile/{member}"));
         cluster
-            .replace_binary(place, Subject::Kvorum)
-            .expect("ours is always there");
-        cluster.launch(place);
-        cluster.wait_ready(place);
-        assert!(cluster.logs(place, TAKEN, LIMIT));
+            .replace_binary(member, Subject::Kvorum)
+            .expect("Kvorum is built");
+        cluster.launch(member);
+        cluster.wait_ready(member);
+        assert!(cluster.logs(member, TAKEN, LIMIT));
         cluster.same_hash();
     }
     cluster.terminate(0);
@@ -399,7 +393,7 @@ fn members_of_a_cluster_come_in_and_go_out_one_by_one() {
     put(&cluster, "last");
     cluster
         .replace_binary(0, Subject::Official371)
-        .expect("it was there before");
+        .expect("the release is installed");
     cluster.launch(0);
     cluster.wait_ready(0);
     // Seven keys, beginning with revision 2.
@@ -414,16 +408,16 @@ fn a_restore_that_is_refused_leaves_nothing_behind() {
         return;
     };
     let folder = new_folder();
-    let tool = peer("etcd-3.7.1", "etcdutl").expect("its server is there");
+    let tool = peer("etcd-3.7.1", "etcdutl").expect("the release is installed");
     let saved = block_on(official::snapshot(server.port())).expect("a snapshot");
-    fs::write(folder.join("saved"), &saved).expect("the disk takes it");
-    fs::write(folder.join("bare"), &saved[..saved.len() - 32]).expect("the disk takes it");
+    fs::write(folder.join("saved"), &saved).expect("the write succeeds");
+    fs::write(folder.join("bare"), &saved[..saved.len() - 32]).expect("the write succeeds");
     let mut flipped = saved.clone();
     flipped[saved.len() / 2] ^= 1;
-    fs::write(folder.join("flipped"), flipped).expect("the disk takes it");
-    fs::write(folder.join("empty"), "").expect("the disk takes it");
-    fs::create_dir(folder.join("full")).expect("a folder");
-    fs::write(folder.join("full/file"), "").expect("the disk takes it");
+    fs::write(folder.join("flipped"), flipped).expect("the write succeeds");
+    fs::write(folder.join("empty"), "").expect("the write succeeds");
+    fs::create_dir(folder.join("full")).expect("a directory");
+    fs::write(folder.join("full/file"), "").expect("the write succeeds");
     for line in [
         "flipped",
         "bare",
@@ -463,26 +457,26 @@ fn a_restore_that_is_refused_leaves_nothing_behind() {
     let _ = fs::remove_dir_all(folder);
 }
 
-/// What a server did not write into its database before it was killed is in its log alone.
+/// Changes that had not reached the database before the kill exist only in the WAL.
 #[test]
 fn changes_to_users_behind_the_database_are_replayed() {
     // 3.7 also writes its database whenever it has set the storage version.
     for subject in [Subject::Official3423, Subject::Official351] {
-        // The database is written once in an hour.
+        // Effectively disables periodic database commits.
         let flags = ["--backend-batch-interval", "1h"];
         let Some(mut theirs) = Server::start(subject, &flags) else {
             continue;
         };
         block_on(async {
             // A compaction in the middle writes the database.
-            official::fill(theirs.port()).await.expect("content");
-            let connection = Connection::open(theirs.port()).await.expect("connects");
+            official::fill(theirs.port()).await.expect("the test data is written");
+            let connection = Connection::open(theirs.port()).await.expect("the server accepts connections");
             let added = official::add_user_named(&connection, "late").await;
             added.expect("a user");
         });
         let before = look(&theirs);
         theirs.kill();
-        let mut ours = Server::prepare(Subject::Kvorum, &[]).expect("ours is always there");
+        let mut ours = Server::prepare(Subject::Kvorum, &[]).expect("Kvorum is built");
         folder::copy(&theirs.data_directory(), &ours.data_directory());
         ours.launch();
         ours.wait_ready();
@@ -491,15 +485,14 @@ fn changes_to_users_behind_the_database_are_replayed() {
     }
 }
 
-/// The log may lie elsewhere, with ours as with official servers.
 #[test]
 fn a_directory_with_its_log_elsewhere_goes_out() {
     let folder = new_folder();
     let log = folder.join("log");
     let flags = ["--wal-dir", text(&log)];
-    let mut ours = Server::start(Subject::Kvorum, &flags).expect("ours is always there");
+    let mut ours = Server::start(Subject::Kvorum, &flags).expect("Kvorum is built");
     block_on(async {
-        let connection = Connection::open(ours.port()).await.expect("connects");
+        let connection = Connection::open(ours.port()).await.expect("the server accepts connections");
         let put = official::put_one(&connection, "by-ours", vec![7; 100]);
         put.await.expect("a put");
     });
@@ -529,20 +522,20 @@ fn a_damaged_database_is_refused_with_file_and_offset() {
     let Some(mut theirs) = Server::start(Subject::Official371, &[]) else {
         return;
     };
-    block_on(official::fill(theirs.port())).expect("the server takes the content");
+    block_on(official::fill(theirs.port())).expect("the test data is written");
     theirs.terminate();
     let database = theirs.data_directory().join("member/snap/db");
     let mut bytes = fs::read(&database).expect("the database");
     for at in (2 * 4096..bytes.len()).step_by(4096) {
         bytes[at] ^= 0x55;
     }
-    fs::write(&database, bytes).expect("the disk takes it");
+    fs::write(&database, bytes).expect("the write succeeds");
     check_refused(&theirs, "member/snap/db: page ");
 }
 
-/// Ours ends with this text, and the official files are as they were.
+/// Also checks that the official files are unchanged.
 fn check_refused(theirs: &Server, expected: &str) {
-    let ours = Server::prepare(Subject::Kvorum, &[]).expect("ours is always there");
+    let ours = Server::prepare(Subject::Kvorum, &[]).expect("Kvorum is built");
     folder::copy(&theirs.data_directory(), &ours.data_directory());
     let member = ours.data_directory().join("member");
     let before = folder::print(&member.join("snap"));

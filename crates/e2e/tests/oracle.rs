@@ -1,13 +1,13 @@
-//! Random histories: ours must answer like official etcd 3.7.1, byte for byte.
+//! Random histories: Kvorum's responses must match official etcd 3.7.1 byte for byte.
 //!
 //! `KVORUM_E2E_SEED=7 cargo test -p kvorum-e2e --test oracle kvorum` runs one history again.
 
 use kvorum_e2e::history::{Difference, Side, compare, history};
 use kvorum_e2e::peers::Subject;
 
-/// Histories that every run of the tests compares.
+/// Default number of histories.
 const SEEDS: u64 = 6;
-/// Steps of a history.
+/// Steps per history.
 const LENGTH: usize = 600;
 
 const ORACLE: Side<'static> = Side {
@@ -30,7 +30,7 @@ fn seeds() -> std::ops::Range<u64> {
     }
 }
 
-/// None when a server is not to be had.
+/// The outer `None` means that a server binary is unavailable.
 fn difference(sides: [Side<'_>; 2], seed: u64) -> Option<Option<Difference>> {
     let compared = compare(sides, &history(seed, LENGTH));
     compared.unwrap_or_else(|error| panic!("seed {seed}: {error:#}"))
@@ -40,7 +40,7 @@ fn check(second: Side<'_>) {
     for seed in seeds() {
         match difference([ORACLE, second], seed) {
             None => return,
-            Some(None) => eprintln!("seed {seed}: alike"),
+            Some(None) => eprintln!("seed {seed}: no difference"),
             Some(Some(found)) => panic!("seed {seed}:\n{found}"),
         }
     }
@@ -65,7 +65,7 @@ fn a_server_that_differs_is_found_and_the_history_cut_down() {
     let Some(found) = difference([ORACLE, stricter], 0) else {
         return;
     };
-    let found = found.expect("three operations in a transaction are a difference");
+    let found = found.expect("the lower --max-txn-ops causes a difference");
     assert!(found.second.contains("too many operations"), "{found}");
-    assert!(found.steps.len() < 40, "not cut down:\n{found}");
+    assert!(found.steps.len() < 40, "the history was not shrunk:\n{found}");
 }

@@ -1,4 +1,4 @@
-//! Programs around client libraries for Python, Node and Rust.
+//! Programs that use client libraries for Python, Node and Rust.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -11,8 +11,7 @@ use kvorum_e2e::server::Server;
 
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// Runs a program on a fresh server and compares what it prints. `arguments` come before the
-/// server's address, which is the URL or the bare port as the program wants it.
+/// Runs a program against a fresh server. `address` formats its last argument: a URL or a port.
 fn check(
     subject: Subject,
     program: PathBuf,
@@ -27,7 +26,8 @@ fn check(
     if !script.is_empty() {
         command.arg(clients().join(script));
     }
-    // Node looks for packages beside the script, Python prints in the locale of the machine.
+    // By default, Node looks for packages next to the script, and Python's output encoding follows the
+    // locale.
     if let Some(modules) = peer("client-node", "node_modules") {
         command.env("NODE_PATH", modules);
     }

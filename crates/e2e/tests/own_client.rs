@@ -1,4 +1,4 @@
-//! Our client library against real servers: what it promises when servers go away and come back.
+//! `kvorum-client` against real servers, including across restarts.
 
 use std::time::Duration;
 
@@ -22,11 +22,10 @@ on_each_server!(
     a_write_is_not_repeated_unless_the_caller_says_so
 );
 
-/// How long any answer may take.
 const LIMIT: Duration = Duration::from_secs(120);
 
 fn client(endpoints: &[String]) -> Client {
-    let client = Client::new(&Config::new(endpoints)).expect("good endpoints");
+    let client = Client::new(&Config::new(endpoints)).expect("valid endpoints");
     client.with_timeout(LIMIT)
 }
 
@@ -36,7 +35,7 @@ async fn put(client: &Client, key: &str) -> Result<i64, Error> {
         ..PutRequest::default()
     };
     let header = client.put(&request).await?.header;
-    Ok(header.expect("answers have a header").revision)
+    Ok(header.expect("a response header").revision)
 }
 
 fn read(key: &'static str) -> RangeRequest {
@@ -60,30 +59,29 @@ fn a_watch_outlives_its_server(subject: Subject) {
         };
         let mut watcher = client.watch(request).await.expect("a watch");
         let mut written = Vec::new();
-        let mut seen = Vec::new();
+        let mut observed = Vec::new();
         for round in 0..3 {
             written.push(put(&client, "k").await.expect("a put"));
             if round == 1 {
-                // This one happens while nobody has seen the one before.
+                // Restart before the watcher has read the last event.
                 server.restart();
-                // A read may be sent twice and so finds out that the connection is dead; a put
-                // would have to be given up.
+                // Detect the dead connection with a read, which is safe to retry. A put would fail.
                 client
                     .range(&read("k"))
                     .await
                     .expect("a range after a restart");
                 written.push(put(&client, "k").await.expect("a put after a restart"));
             }
-            while seen.len() < written.len() {
+            while observed.len() < written.len() {
                 let next = tokio::time::timeout(LIMIT, watcher.next()).await;
-                let response = next.expect("in time").expect("no error");
-                let events = response.expect("the watch goes on").events;
+                let response = next.expect("no timeout").expect("no error");
+                let events = response.expect("the watch is open").events;
                 let revision =
                     |kv: Option<kvorum_proto::mvccpb::KeyValue>| kv.map(|kv| kv.mod_revision);
-                seen.extend(events.into_iter().filter_map(|event| revision(event.kv)));
+                observed.extend(events.into_iter().filter_map(|event| revision(event.kv)));
             }
         }
-        assert_eq!(seen, written);
+        assert_eq!(observed, written);
     });
 }
 
@@ -111,12 +109,12 @@ fn a_lock_has_one_owner(subject: Subject) {
         let first = Session::open(&client, 60).await.expect("a session");
         let second = Session::open(&client, 60).await.expect("a session");
         let held = Mutex::lock(&first, "m").await.expect("the lock");
-        // It is not to be had: whoever gives up leaves nothing behind.
+        // A canceled waiter leaves no key behind.
         let stop = put(&client, "other");
-        let given_up = Mutex::lock_or(&second, "m", stop).await.expect("an answer");
+        let given_up = Mutex::lock_or(&second, "m", stop).await.expect("a response");
         assert!(given_up.is_err());
         let (unlocked, taken) = tokio::join!(held.unlock(), Mutex::lock(&second, "m"));
-        unlocked.expect("the lock is given back");
+        unlocked.expect("unlock succeeds");
         let taken = taken.expect("the lock");
         assert_eq!(taken.key(), format!("m/{:x}", second.lease().0));
     });
@@ -132,18 +130,18 @@ fn an_election_has_one_leader(subject: Subject) {
         let second = Session::open(&client, 60).await.expect("a session");
         let leader = Election::campaign(&first, "e", "one")
             .await
-            .expect("it leads");
-        leader.proclaim("uno").await.expect("it still leads");
+            .expect("the campaign succeeds");
+        leader.proclaim("uno").await.expect("proclaim succeeds");
         let mut observer = kvorum_client::Observer::new(&client, "e");
-        let seen = observer.next().await.expect("a leader");
-        assert_eq!(seen.kvs[0].value, "uno");
+        let observed = observer.next().await.expect("a leader");
+        assert_eq!(observed.kvs[0].value, "uno");
         let (closed, next) = tokio::join!(first.close(), Election::campaign(&second, "e", "two"));
         closed.expect("the session ends");
-        let next = next.expect("it leads");
+        let next = next.expect("the campaign succeeds");
         assert_eq!(leader.proclaim("again").await, Err(Error::NotLeader));
-        let seen = observer.next().await.expect("a leader");
-        assert_eq!(seen.kvs[0].value, "two");
-        next.resign().await.expect("it resigns");
+        let observed = observer.next().await.expect("a leader");
+        assert_eq!(observed.kvs[0].value, "two");
+        next.resign().await.expect("resign succeeds");
     });
 }
 
@@ -178,13 +176,13 @@ fn a_namespace_sees_its_own_keys_alone(subject: Subject) {
         other.put(&write("hidden")).await.expect("a put");
         app.put(&write("k")).await.expect("a put");
         let again = app.put(&write("k")).await.expect("a put");
-        assert_eq!(again.prev_kv.expect("it was there").key, "k");
+        assert_eq!(again.prev_kv.expect("a previous value").key, "k");
         let absent = compare_version("k", kvorum_client::CompareResult::Equal, 2);
         let txn = Txn::new().when(absent).and_then(everything.clone()).build();
-        let answer = app.txn(&txn).await.expect("a transaction");
-        assert!(answer.succeeded && format!("{answer:?}").contains("key: b\"k\""));
-        let seen = app.range(&everything).await.expect("a range");
-        let keys: Vec<_> = seen.kvs.iter().map(|kv| kv.key.clone()).collect();
+        let result = app.txn(&txn).await.expect("a transaction");
+        assert!(result.succeeded && format!("{result:?}").contains("key: b\"k\""));
+        let observed = app.range(&everything).await.expect("a range");
+        let keys: Vec<_> = observed.kvs.iter().map(|kv| kv.key.clone()).collect();
         assert_eq!(keys, ["k"]);
         let whole = client.range(&everything).await.expect("a range");
         let keys: Vec<_> = whole.kvs.iter().map(|kv| kv.key.clone()).collect();
@@ -192,9 +190,9 @@ fn a_namespace_sees_its_own_keys_alone(subject: Subject) {
         for _ in 0..2 {
             let next = tokio::time::timeout(LIMIT, watcher.next()).await;
             let response = next
-                .expect("in time")
+                .expect("no timeout")
                 .expect("no error")
-                .expect("it goes on");
+                .expect("the stream is open");
             let kv = response.events[0].kv.clone().expect("a pair");
             assert_eq!(kv.key, "k");
         }
@@ -216,9 +214,9 @@ fn a_mirror_is_a_state_and_its_changes(subject: Subject) {
         put(&client, "other").await.expect("a put");
         let mut mirror = Mirror::new(&client, "k/");
         let mut pages = Vec::new();
-        while let Some(page) = mirror.next_page().await.expect("a page") {
+        while let Some(page) = mirror.next_page().await.expect("an HTTP response") {
             pages.push(page.len());
-            // What happens meanwhile is no part of the pages.
+            // Concurrent writes do not appear in the pages.
             put(&client, "k/later").await.expect("a put");
         }
         assert_eq!((pages, mirror.count()), (vec![1000, 200], 1_200));
@@ -226,9 +224,9 @@ fn a_mirror_is_a_state_and_its_changes(subject: Subject) {
         let mut changes = mirror.changes().await.expect("a watch");
         let next = tokio::time::timeout(LIMIT, changes.next()).await;
         let response = next
-            .expect("in time")
+            .expect("no timeout")
             .expect("no error")
-            .expect("it goes on");
+            .expect("the stream is open");
         let first = response.events[0].kv.clone().expect("a pair");
         assert_eq!(
             (first.key.as_ref(), first.mod_revision),
@@ -237,8 +235,7 @@ fn a_mirror_is_a_state_and_its_changes(subject: Subject) {
     });
 }
 
-/// The server is killed while a connection is open and nobody has noticed: whether a write arrived
-/// cannot be known.
+/// On a connection that died unnoticed, the client cannot know whether a write was applied.
 fn a_write_is_not_repeated_unless_the_caller_says_so(subject: Subject) {
     let Some(mut server) = Server::start(subject, &[]) else {
         return;
@@ -249,17 +246,17 @@ fn a_write_is_not_repeated_unless_the_caller_says_so(subject: Subject) {
         server.restart();
         let unsure = put(&client, "k").await;
         let written = match unsure {
-            // The client may have seen the end of the connection before.
+            // The client may already have noticed the disconnect.
             Ok(_) => 2,
             Err(error) => {
                 assert!(error.to_string().contains("Unavailable"), "{error}");
                 1
             }
         };
-        let answer = client.range(&read("k")).await.expect("a range");
-        assert_eq!(answer.kvs[0].version, written);
+        let response = client.range(&read("k")).await.expect("a range");
+        assert_eq!(response.kvs[0].version, written);
         server.restart();
         let repeated = put(&client.with_repeated_writes(), "k").await;
-        repeated.expect("it is sent again");
+        repeated.expect("the put is retried");
     });
 }

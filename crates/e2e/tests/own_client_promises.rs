@@ -1,7 +1,7 @@
-//! What our client library promises in its documentation: its examples run, every future may be
-//! dropped, and no server can make it panic.
+//! Documented guarantees of `kvorum-client`: the examples run, every future is cancel-safe, and no response
+//! causes a panic.
 
-// The examples of the documentation, whose items are public there.
+// Documentation examples.
 #[path = "../../client/docs/election.rs"]
 #[expect(unreachable_pub, reason = "an example is for other crates")]
 mod election;
@@ -48,13 +48,11 @@ on_each_server!(
     calls_that_are_dropped_leave_the_connection_usable
 );
 
-/// How long any answer may take.
 const LIMIT: Duration = Duration::from_secs(120);
-/// After which time futures are dropped.
 const SHORT: Duration = Duration::from_millis(2);
 
 fn client(endpoint: &str) -> Client {
-    let client = Client::new(&Config::new([endpoint])).expect("a good endpoint");
+    let client = Client::new(&Config::new([endpoint])).expect("a valid endpoint");
     client.with_timeout(LIMIT)
 }
 
@@ -64,8 +62,8 @@ async fn put(client: &Client, key: String, value: Vec<u8>) -> i64 {
         value: value.into(),
         ..PutRequest::default()
     };
-    let answer = client.put(&request).await.expect("a put");
-    answer.header.expect("answers have a header").revision
+    let response = client.put(&request).await.expect("a put");
+    response.header.expect("a response header").revision
 }
 
 async fn value(client: &Client, key: &'static str) -> Option<Bytes> {
@@ -73,8 +71,8 @@ async fn value(client: &Client, key: &'static str) -> Option<Bytes> {
         key: key.into(),
         ..RangeRequest::default()
     };
-    let answer = client.range(&request).await.expect("a range");
-    answer.kvs.first().map(|kv| kv.value.clone())
+    let response = client.range(&request).await.expect("a range");
+    response.kvs.first().map(|kv| kv.value.clone())
 }
 
 fn examples_of_the_documentation_run(subject: Subject) {
@@ -84,12 +82,12 @@ fn examples_of_the_documentation_run(subject: Subject) {
     let endpoint = server.endpoint();
     let client = client(&endpoint);
     block_on(async {
-        let seen = first_steps::first_steps(&[&endpoint]).await;
+        let observed = first_steps::first_steps(&[&endpoint]).await;
         let expected = [
             "read b\"config/color\" = b\"blue\"",
             "saw b\"config/color\" = b\"blue\"",
         ];
-        assert_eq!(seen.expect("it runs"), expected);
+        assert_eq!(observed.expect("the example succeeds"), expected);
         let held = lock::alone(&client, async {
             let locks = KeyRange::prefix("jobs/backup/");
             let request = RangeRequest {
@@ -104,7 +102,7 @@ fn examples_of_the_documentation_run(subject: Subject) {
         assert_eq!(led.await, Ok(true));
         let lease = lease::register(&client, 2).await.expect("a lease");
         assert!(value(&client, "workers/host-1").await.is_some());
-        client.lease_revoke(LeaseId(lease)).await.expect("it goes");
+        client.lease_revoke(LeaseId(lease)).await.expect("revoke succeeds");
         let last = async {
             put(&client, "config/size".to_owned(), b"7".to_vec()).await;
         };
@@ -112,16 +110,16 @@ fn examples_of_the_documentation_run(subject: Subject) {
         let pair = |key: &str, value: &str| (key.as_bytes().to_vec(), value.as_bytes().to_vec());
         let expected = [pair("config/color", "blue"), pair("config/size", "7")];
         assert_eq!(copy, Ok(BTreeMap::from(expected)));
-        namespace::paint(&client).await.expect("it runs");
+        namespace::paint(&client).await.expect("the example succeeds");
         assert_eq!(
             value(&client, "app/color").await.as_deref(),
             Some(&b"blue"[..])
         );
         let mut left = None;
         let file = snapshot::save(&client, |bytes| left = Some(bytes)).await;
-        let file = file.expect("it runs");
+        let file = file.expect("the example succeeds");
         assert_eq!(left, Some(0));
-        // A database of whole sectors and a checksum.
+        // A sector-aligned database followed by a checksum.
         assert_eq!(file.len() % 512, 32);
     });
 }
@@ -144,26 +142,26 @@ fn a_watch_whose_futures_are_dropped_loses_and_repeats_nothing(subject: Subject)
         let writer = tokio::spawn(async move {
             let mut written = Vec::new();
             for number in 0..60 {
-                // Values that come in several pieces of the transport.
+                // Large enough to span several HTTP/2 frames.
                 written.push(put(&writer, format!("k/{number}"), vec![b'v'; 100_000]).await);
             }
             written
         });
-        let end = Instant::now() + LIMIT;
-        let (mut seen, mut dropped) = (Vec::new(), 0);
-        while seen.len() < 60 {
-            // The first one is dropped at once: nothing was written yet.
-            let patience = [Duration::ZERO, SHORT][dropped % 2];
-            let Ok(answer) = timeout(patience, watcher.next()).await else {
+        let deadline = Instant::now() + LIMIT;
+        let (mut observed, mut dropped) = (Vec::new(), 0);
+        while observed.len() < 60 {
+            // The first future is always canceled, because nothing has been written yet.
+            let cancel_after = [Duration::ZERO, SHORT][dropped % 2];
+            let Ok(result) = timeout(cancel_after, watcher.next()).await else {
                 dropped += 1;
-                assert!(Instant::now() < end, "no event in time");
+                assert!(Instant::now() < deadline, "no event in time");
                 continue;
             };
-            let response = answer.expect("no error").expect("it goes on");
+            let response = result.expect("no error").expect("the stream is open");
             let events = response.events.into_iter();
-            seen.extend(events.filter_map(|event| Some(event.kv?.mod_revision)));
+            observed.extend(events.filter_map(|event| Some(event.kv?.mod_revision)));
         }
-        assert_eq!(seen, writer.await.expect("it writes"));
+        assert_eq!(observed, writer.await.expect("the writer does not panic"));
         assert!(dropped > 0, "no future was dropped");
     });
 }
@@ -174,16 +172,16 @@ fn a_lease_lives_while_its_futures_are_dropped(subject: Subject) {
     };
     let client = client(&server.endpoint());
     block_on(async {
-        // A third of it passes between two renewals; the machine may stand still for the rest.
+        // Renewals come every third of the TTL; the rest is slack for machine stalls.
         const TTL_SECONDS: i64 = 9;
         let lease = LeaseId(client.lease_grant(TTL_SECONDS).await.expect("a lease").id);
         let mut keeper = client.lease_keep_alive(lease);
         let granted = Instant::now();
         let mut renewals = 0;
-        // The first one comes at once. With the fifth it is older than its time.
+        // The first renewal is immediate. By the fifth, the lease has outlived its TTL.
         while renewals < 5 {
-            if let Ok(answer) = timeout(SHORT, keeper.next()).await {
-                assert!(answer.expect("no error").is_some(), "the lease is lost");
+            if let Ok(response) = timeout(SHORT, keeper.next()).await {
+                assert!(response.expect("no error").is_some(), "the lease is lost");
                 renewals += 1;
             }
         }
@@ -193,7 +191,7 @@ fn a_lease_lives_while_its_futures_are_dropped(subject: Subject) {
             "{age:?}"
         );
         let left = client.lease_time_to_live(lease, false).await;
-        assert!(left.expect("an answer").ttl >= 0);
+        assert!(left.expect("a response").ttl >= 0);
     });
 }
 
@@ -208,16 +206,16 @@ fn a_snapshot_whose_futures_are_dropped_is_whole(subject: Subject) {
         }
         let mut snapshot = client.snapshot().await.expect("a snapshot");
         let mut file = Vec::new();
-        let end = Instant::now() + LIMIT;
+        let deadline = Instant::now() + LIMIT;
         loop {
-            // The shortest time that there is: what is not there already is asked for again.
+            // Cancels the future whenever no chunk is ready.
             match timeout(Duration::ZERO, snapshot.next()).await {
-                Ok(part) => match part.expect("no error") {
+                Ok(chunk) => match chunk.expect("no error") {
                     Some(bytes) => file.extend_from_slice(&bytes),
                     None => break,
                 },
                 Err(_) => {
-                    assert!(Instant::now() < end, "no part in time");
+                    assert!(Instant::now() < deadline, "timed out waiting for a chunk");
                     tokio::task::yield_now().await;
                 }
             }
@@ -236,7 +234,7 @@ fn calls_that_are_dropped_leave_the_connection_usable(subject: Subject) {
     let client = client(&server.endpoint());
     block_on(async {
         put(&client, "k".to_owned(), vec![b'v'; 1_000_000]).await;
-        // More than a server lets one connection have open at once, if they were not given back.
+        // Enough calls to exceed the stream limit if canceled streams leaked.
         for _ in 0..300 {
             let request = RangeRequest {
                 key: "k".into(),
@@ -252,30 +250,29 @@ fn calls_that_are_dropped_leave_the_connection_usable(subject: Subject) {
     });
 }
 
-/// Asks in every way, and expects an error each time.
-async fn assert_refused(endpoint: &str, what: &str) {
+async fn assert_refused(endpoint: &str, case: &str) {
     let config = Config::new([endpoint]);
-    let client = Client::new(&config).expect("a good endpoint");
+    let client = Client::new(&config).expect("a valid endpoint");
     let client = client.with_timeout(Duration::from_millis(500));
     let request = RangeRequest {
         key: "k".into(),
         ..RangeRequest::default()
     };
-    let answer = client.range(&request).await;
-    assert!(answer.is_err(), "{what}: {answer:?}");
+    let response = client.range(&request).await;
+    assert!(response.is_err(), "{case}: {response:?}");
     let put = client.put(&PutRequest::default()).await;
-    assert!(put.is_err(), "{what}: {put:?}");
-    // What goes on for long tries again for ever, or says what is wrong.
+    assert!(put.is_err(), "{case}: {put:?}");
+    // Streaming calls may either fail or retry forever.
     let limit = Duration::from_millis(300);
     let watch = timeout(limit, client.watch(WatchCreateRequest::default())).await;
-    assert!(!matches!(watch, Ok(Ok(_))), "{what}: a watch");
+    assert!(!matches!(watch, Ok(Ok(_))), "{case}: a watch");
     let kept = timeout(limit, client.lease_keep_alive_once(LeaseId(7))).await;
-    assert!(!matches!(kept, Ok(Ok(_))), "{what}: {kept:?}");
+    assert!(!matches!(kept, Ok(Ok(_))), "{case}: {kept:?}");
     let snapshot = timeout(limit, client.snapshot()).await;
     if let Ok(Ok(mut snapshot)) = snapshot {
-        let part: Result<_, Error> = snapshot.next().await;
-        // An empty one is one that ends without a byte.
-        assert!(!matches!(part, Ok(Some(_))), "{what}: {part:?}");
+        let chunk: Result<_, Error> = snapshot.next().await;
+        // An empty stream is acceptable.
+        assert!(!matches!(chunk, Ok(Some(_))), "{case}: {chunk:?}");
     }
 }
 
@@ -292,12 +289,12 @@ fn bytes_that_are_no_http_2_are_an_error() {
         vec![0xff; 200],
         (0..=255).collect(),
         SETTINGS.to_vec(),
-        // A frame of the largest length that a head can tell.
+        // The maximum frame length.
         [&SETTINGS[..], &[0xff, 0xff, 0xff, 0, 0, 0, 0, 0, 1]].concat(),
-        // Headers of a stream that nobody opened, and ones that cannot be decoded.
+        // HEADERS for an unopened stream, then undecodable HEADERS.
         frame(1, 9, &[0x88]),
         frame(1, 1, &[0xff; 20]),
-        // It goes away.
+        // GOAWAY, then a truncated PING.
         frame(7, 0, &[0, 0, 0, 0, 0, 0, 0, 11]),
         frame(6, 0, &[1, 2, 3]),
     ];
@@ -318,7 +315,6 @@ fn bytes_that_are_no_http_2_are_an_error() {
     });
 }
 
-/// An answer that a server of gRPC never gives.
 #[derive(Clone)]
 struct Nonsense {
     status: StatusCode,
@@ -327,19 +323,19 @@ struct Nonsense {
     trailers: Option<(&'static str, &'static [u8])>,
 }
 
-async fn answer(stream: TcpStream, nonsense: Nonsense) -> Result<(), h2::Error> {
+async fn answer(stream: TcpStream, response: Nonsense) -> Result<(), h2::Error> {
     let mut connection = h2::server::handshake(stream).await?;
     while let Some(request) = connection.accept().await {
         let (_request, mut respond) = request?;
         let mut head = Response::new(());
-        *head.status_mut() = nonsense.status;
-        if let Some(kind) = nonsense.kind {
+        *head.status_mut() = response.status;
+        if let Some(kind) = response.kind {
             let kind = HeaderValue::from_static(kind);
             head.headers_mut().insert("content-type", kind);
         }
         let mut body = respond.send_response(head, false)?;
-        body.send_data(nonsense.body.clone(), nonsense.trailers.is_none())?;
-        if let Some((name, value)) = nonsense.trailers {
+        body.send_data(response.body.clone(), response.trailers.is_none())?;
+        if let Some((name, value)) = response.trailers {
             let mut trailers = HeaderMap::new();
             let value = HeaderValue::from_bytes(value).expect("visible or opaque bytes");
             trailers.insert(name, value);
@@ -372,16 +368,16 @@ fn answers_that_are_no_grpc_are_an_error() {
         trailers: Some((name, value)),
         ..good.clone()
     };
-    let answers = vec![
+    let responses = vec![
         // Success without a message.
         good.clone(),
-        // A message cut off, longer than anything, compressed, or no message at all.
+        // Truncated, oversized, compressed and undecodable messages.
         body(frame(0, 10, b"short")),
         body(frame(0, u32::MAX, b"long")),
         body(frame(1, 3, b"abc")),
         body(frame(0, 6, &[0xff; 6])),
         body(Bytes::from_static(b"\0\0")),
-        // No status, and ones that are no numbers.
+        // Missing or invalid status.
         trailers("other", b"0"),
         trailers("grpc-status", b"-1"),
         trailers("grpc-status", b"99999999999999999999"),
@@ -404,15 +400,15 @@ fn answers_that_are_no_grpc_are_an_error() {
         },
     ];
     block_on(async {
-        for (number, nonsense) in answers.into_iter().enumerate() {
+        for (number, response) in responses.into_iter().enumerate() {
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
             let endpoint = listener.local_addr().expect("an address").to_string();
             let server = tokio::spawn(async move {
                 while let Ok((stream, _)) = listener.accept().await {
-                    tokio::spawn(answer(stream, nonsense.clone()));
+                    tokio::spawn(answer(stream, response.clone()));
                 }
             });
-            assert_refused(&endpoint, &format!("answer {number}")).await;
+            assert_refused(&endpoint, &format!("response {number}")).await;
             server.abort();
         }
     });

@@ -1,6 +1,5 @@
-//! Our etcdctl beside the official one of 3.7.1: the same commands, each tool on a fresh server of
-//! its own, whole transcripts compared byte for byte. Both scripts run: the one of
-//! `tests/etcdctl.rs`, and `testdata/own_etcdctl.txt` for what concerns the tool alone.
+//! Compares our etcdctl with official etcdctl 3.7.1. Each tool runs the scripts in `testdata` against its own
+//! fresh server, and the transcripts must match byte for byte.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -23,9 +22,8 @@ on_each_server!(
     a_stream_is_not_sorted_in_chunks
 );
 
-/// How long any command may take.
 const LIMIT: Duration = Duration::from_secs(120);
-/// The release that our tool is.
+/// The etcdctl release that ours implements.
 const RELEASE: (u32, u32) = (3, 7);
 
 const OWN: &str = include_str!("testdata/own_etcdctl.txt");
@@ -49,7 +47,7 @@ fn own_etcdctl_authentication_beside_official(subject: Subject) {
     compare(subject, "authentication", AUTHENTICATION);
 }
 
-/// Older servers know less; our tool hears and says of it what the official one does.
+/// Both tools must report missing server features the same way.
 #[test]
 fn own_etcdctl_beside_official_on_older_servers() {
     for subject in [Subject::Official351, Subject::Official3423] {
@@ -65,7 +63,6 @@ fn own_etcdctl_in_all_forms_beside_official_on_older_servers() {
     }
 }
 
-/// What a tool writes, script and server being given.
 fn transcript(tool: PathBuf, subject: Subject, script: &str) -> Option<Vec<String>> {
     // A login has to fit into the tools' dial timeout, also on a busy machine.
     let server = Server::start(subject, &["--bcrypt-cost=4"])?;
@@ -73,8 +70,7 @@ fn transcript(tool: PathBuf, subject: Subject, script: &str) -> Option<Vec<Strin
     Some(Session::new(tool, RELEASE, server).transcript(script))
 }
 
-/// Runs both tools through a script on servers of one kind, and the official tool on the official
-/// server: three of the four combinations, and on the official server the fourth.
+/// Compares both tools on `subject`, then `subject` with the official server using the official tool.
 fn compare(subject: Subject, name: &str, script: &'static str) {
     compare_tools(subject, name, script);
     if subject == Subject::Official371 {
@@ -106,7 +102,6 @@ fn compare_tools(subject: Subject, name: &str, script: &'static str) {
     assert_same(("official tool", expected), ("our tool", actual), &name);
 }
 
-/// Fails with the commands that differ.
 fn assert_same(
     (one, expected): (&str, Option<Vec<String>>),
     (other, actual): (&str, Option<Vec<String>>),
@@ -126,7 +121,7 @@ fn assert_same(
     );
 }
 
-/// The commands below one, as the tool offers them to a shell.
+/// Uses shell completion.
 fn offered(words: &[String]) -> Vec<String> {
     let mut command = Command::new(peers::etcdctl());
     command.arg("__complete").args(words).arg("");
@@ -136,20 +131,19 @@ fn offered(words: &[String]) -> Vec<String> {
     words.map(str::to_owned).collect()
 }
 
-/// All commands that have none below them.
 fn commands() -> Vec<String> {
     let mut found = Vec::new();
-    let mut open = vec![Vec::new()];
-    while let Some(words) = open.pop() {
+    let mut pending = vec![Vec::new()];
+    while let Some(words) = pending.pop() {
         let name = words.join(" ");
-        // They take the names of commands and shells.
+        // Their completions are arguments, not subcommands.
         let is_leaf = name == "help" || name == "completion";
-        let below = if is_leaf { Vec::new() } else { offered(&words) };
-        if below.is_empty() {
+        let subcommands = if is_leaf { Vec::new() } else { offered(&words) };
+        if subcommands.is_empty() {
             found.push(name);
         }
-        open.extend(
-            below
+        pending.extend(
+            subcommands
                 .into_iter()
                 .map(|word| [words.clone(), vec![word]].concat()),
         );
@@ -185,8 +179,7 @@ fn scripts_have_every_command_in_every_form() {
     assert_eq!(missing, Vec::<String>::new());
 }
 
-/// Commands about members. The number of a member follows from its URLs and the second: each
-/// addition has other URLs.
+/// A member ID is derived from the URLs and the current second, so each addition uses different URLs.
 const OF_MEMBERS: &str = "\
 member add m9 --peer-urls=http://HOST:1 --learner
 member add m8 --peer-urls=http://HOST:2 --learner
@@ -212,8 +205,7 @@ member remove ID -w json --hex
 member add m9 --peer-urls=http://HOST:7 --learner -w fields
 member remove ID -w fields";
 
-/// Members are listed in the order of their numbers, which are chosen at random: the words are
-/// compared without their order.
+/// Members are listed by their unpredictable IDs, so the comparison ignores word order.
 fn members_come_and_go_as_with_the_official_tool(subject: Subject) {
     let (Some(official), Some(server)) =
         (peer("etcd-3.7.1", "etcdctl"), Server::start(subject, &[]))
@@ -225,7 +217,7 @@ fn members_come_and_go_as_with_the_official_tool(subject: Subject) {
         command.env("ETCDCTL_ENDPOINTS", server.endpoint());
         run(command.args(arguments), "", LIMIT)
     };
-    // The number of the learner in hex and without a base, or what cannot be a number.
+    // The learner's ID in hex and decimal, or `?` if there is no learner.
     let learner = || {
         let listed = run(&official, &["member", "list"]).stdout;
         let line = listed.lines().find(|line| line.ends_with("true"));
@@ -252,7 +244,7 @@ fn members_come_and_go_as_with_the_official_tool(subject: Subject) {
             let lines: Vec<&str> = text.lines().filter(is_log).collect();
             let lines = lines.join("\n");
             let is_end = |letter: char| " ,\"{}[]\n│".contains(letter);
-            // A number that begins with a zero is filled up with a blank.
+            // Short IDs are padded with spaces.
             let words = lines.split(is_end).filter(|word| !word.is_empty());
             let mut words: Vec<String> = words.map(str::to_owned).collect();
             words.sort();
@@ -265,7 +257,6 @@ fn members_come_and_go_as_with_the_official_tool(subject: Subject) {
     }
 }
 
-/// Lines of an interactive session start watches that go on side by side.
 fn several_watches_are_read_from_lines(subject: Subject) {
     let (Some(official), Some(server)) =
         (peer("etcd-3.7.1", "etcdctl"), Server::start(subject, &[]))
@@ -295,14 +286,14 @@ fn several_watches_are_read_from_lines(subject: Subject) {
                 watches.lines()
             );
         }
-        // A server does not answer before all watches have caught up.
-        let mut asked = 0;
+        // The server ignores progress requests until all watchers have caught up.
+        let mut attempts = 0;
         while watches
             .wait_for("progress notify: ", 0, Duration::from_secs(1))
             .is_none()
         {
-            asked += 1;
-            assert!(asked < 60, "{:?}", watches.lines());
+            attempts += 1;
+            assert!(attempts < 60, "{:?}", watches.lines());
             watches.write("progress\n");
         }
         put("b");
@@ -321,12 +312,12 @@ fn several_watches_are_read_from_lines(subject: Subject) {
             "{:?}",
             watches.lines()
         );
-        let (status, _) = watches.wait_exit(LIMIT).expect("it ends");
+        let (status, _) = watches.wait_exit(LIMIT).expect("the process exits");
         assert_eq!(status.code(), Some(3), "{:?}", watches.lines());
     }
 }
 
-/// Official servers sort each chunk by itself when a target has no order, and lose keys on the way.
+/// Given a sort target without an order, official servers sort each chunk separately and lose keys.
 fn a_stream_is_not_sorted_in_chunks(subject: Subject) {
     let Some(server) = Server::start(subject, &[]) else {
         return;
@@ -379,7 +370,7 @@ fn a_stream_is_not_sorted_in_chunks(subject: Subject) {
     }
 }
 
-/// Every line is asked of the same name server, by each tool.
+/// Both tools use the same name server.
 #[test]
 fn a_domain_leads_to_the_servers() {
     let (Some(official), Some(server)) = (
@@ -396,7 +387,7 @@ fn a_domain_leads_to_the_servers() {
     ];
     let records = records.map(|(name, ports)| (name.to_owned(), ports));
     let folder = new_folder();
-    let test = "a_domain_leads_to_the_servers";
+    let test = "srv_discovery_matches_official_etcdctl";
     let Some(wrapper) = name_server::start(test, "127.0.53.8", &folder, records.to_vec()) else {
         return;
     };
@@ -422,7 +413,7 @@ fn a_domain_leads_to_the_servers() {
             false,
         ),
         ("--discovery-srv=nowhere.example get a", false),
-        // What is left is the default of --endpoints, as with `endpoint hashkv`.
+        // Falls back to the default `--endpoints`, as `endpoint hashkv` does.
         (
             "--discovery-srv=example.com --insecure-discovery=false --command-timeout=700ms get a",
             false,
@@ -435,7 +426,6 @@ fn a_domain_leads_to_the_servers() {
     let _ = std::fs::remove_dir_all(folder);
 }
 
-/// Runs our tool with this environment.
 fn own(variables: &[(&str, &str)], arguments: &[&str]) -> Outcome {
     let mut command = Command::new(peers::etcdctl());
     command.envs(variables.iter().copied()).args(arguments);
@@ -463,7 +453,7 @@ fn a_flag_and_its_variable_together_are_refused() {
 #[test]
 fn an_endpoint_that_is_not_there_is_named() {
     let endpoint = format!("127.0.0.1:{}", free_port());
-    // Long enough for a first try, on a machine that is busy with something else.
+    // Long enough for one connection attempt on a busy machine.
     let flags = ["--endpoints", &endpoint, "--command-timeout=4s"];
     for command in [&["get", "a"][..], &["put", "a", "b"]] {
         let outcome = own(&[], &[command, &flags].concat());
@@ -496,8 +486,8 @@ fn debug_shows_every_flag() {
     let flags = "get a --debug -w bogus --user=a:hush --password=hush --auth-jwt-token=hush";
     let outcome = own(&[], &flags.split(' ').collect::<Vec<_>>());
     assert!(!outcome.stderr.contains("hush"), "{}", outcome.stderr);
-    let shown: Vec<&str> = outcome.stderr.lines().collect();
-    assert!(shown.contains(&"ETCDCTL_ENDPOINTS=[127.0.0.1:2379]"));
-    assert!(shown.contains(&"ETCDCTL_DIAL_TIMEOUT=2s"));
-    assert!(shown.contains(&"ETCDCTL_WRITE_OUT=bogus"));
+    let output: Vec<&str> = outcome.stderr.lines().collect();
+    assert!(output.contains(&"ETCDCTL_ENDPOINTS=[127.0.0.1:2379]"));
+    assert!(output.contains(&"ETCDCTL_DIAL_TIMEOUT=2s"));
+    assert!(output.contains(&"ETCDCTL_WRITE_OUT=bogus"));
 }

@@ -1,5 +1,5 @@
-//! Our etcdutl beside the official one of 3.7.1: the same lines on the same files, output, errors
-//! and exit codes compared byte for byte. Log lines have their time and place masked, and our one flag more is left out.
+//! Compares the output, errors and exit codes of our etcdutl with official etcdutl 3.7.1, byte for byte.
+//! Timestamps and source locations in logs, and Kvorum-only flags, are ignored.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ const RELEASES: [Subject; 3] = [
 ];
 const FORMATS: [&str; 6] = ["simple", "fields", "json", "table", "protobuf", "bogus"];
 
-/// Lines that need no file, or fail before they look at one.
+/// Command lines that need no file, or fail before reading one.
 const LINES: &str = "
     |--help|--foo|foo|hash|versio|versions|version|version -w json|version extra|--timeout x version
     help|help snapshot|help snapshot status|help migrate|help foo|help foo bar
@@ -55,12 +55,12 @@ fn call(tool: &Path, folder: &Path, arguments: &[&str]) -> Outcome {
     run(&mut command, "", LIMIT)
 }
 
-/// Calls both tools, each in its folder.
+/// `directories` holds the working directory of the official tool, then ours.
 #[track_caller]
-fn check_in(tools: &Tools, folders: (&Path, &Path), arguments: &[&str]) {
-    let official = call(&tools.official, folders.0, arguments);
-    let ours = call(&tools.ours, folders.1, arguments);
-    let shown = |outcome: &Outcome| {
+fn check_in(tools: &Tools, directories: (&Path, &Path), arguments: &[&str]) {
+    let official = call(&tools.official, directories.0, arguments);
+    let ours = call(&tools.ours, directories.1, arguments);
+    let normalize = |outcome: &Outcome| {
         let Outcome {
             code,
             stdout,
@@ -69,7 +69,7 @@ fn check_in(tools: &Tools, folders: (&Path, &Path), arguments: &[&str]) {
         } = outcome;
         format!("exit {code:?}\n{}---\n{}", masked(stdout), masked(stderr))
     };
-    assert_eq!(shown(&ours), shown(&official), "{arguments:?}");
+    assert_eq!(normalize(&ours), normalize(&official), "{arguments:?}");
 }
 
 #[track_caller]
@@ -77,7 +77,7 @@ fn check(tools: &Tools, folder: &Path, arguments: &[&str]) {
     check_in(tools, (folder, folder), arguments);
 }
 
-/// Log lines without time and place. What a database library says of itself is left out.
+/// Removes timestamps, source locations and log lines from storage libraries.
 fn masked(stderr: &str) -> String {
     stderr.lines().filter_map(mask).collect()
 }
@@ -85,20 +85,20 @@ fn masked(stderr: &str) -> String {
 fn mask(line: &str) -> Option<String> {
     let parts: Vec<&str> = line.splitn(4, '\t').collect();
     match parts[..] {
-        [_, level @ ("info" | "warn" | "error"), place, message] => {
-            let is_of_library = ["backend/", "bbolt", "wal/", "defrag"]
+        [_, level @ ("info" | "warn" | "error"), location, message] => {
+            let is_from_library = ["backend/", "bbolt", "wal/", "defrag"]
                 .iter()
-                .any(|library| place.contains(library));
-            (!is_of_library).then(|| format!("{level} {message}\n"))
+                .any(|library| location.contains(library));
+            (!is_from_library).then(|| format!("{level} {message}\n"))
         }
-        // The stack that the official tool adds to log lines of errors.
+        // Stack traces that the official tool appends to errors.
         _ if ["\t", "go.etcd.io/", "github.com/", "main.", "runtime."]
             .iter()
             .any(|start| line.starts_with(start)) =>
         {
             None
         }
-        // Flags of ours alone, in the help of migrate.
+        // Our extra flags in the help for `migrate`.
         _ if line.contains("Kvorum only") => None,
         _ => Some(format!("{line}\n")),
     }
@@ -119,14 +119,14 @@ fn lines_without_a_file_are_answered_as_by_the_official_tool() {
     let _ = fs::remove_dir_all(folder);
 }
 
-/// A stopped official server full of data, and a snapshot of it.
+/// Returns a stopped server and the path of its snapshot.
 fn filled(subject: Subject) -> Option<(Server, PathBuf)> {
     let mut server = Server::start(subject, &[])?;
     let saved = server.data_directory().with_file_name("saved");
     block_on(async {
-        official::fill(server.port()).await.expect("it takes it");
+        official::fill(server.port()).await.expect("the test data is written");
         let bytes = official::snapshot(server.port()).await.expect("a snapshot");
-        fs::write(&saved, bytes).expect("the disk takes it");
+        fs::write(&saved, bytes).expect("the write succeeds");
     });
     server.terminate();
     Some((server, saved))
@@ -142,9 +142,9 @@ fn files_of_official_servers_are_read_as_by_the_official_tool() {
         let folder = new_folder();
         let database = server.data_directory().join("member/snap/db");
         for file in [&saved, &database] {
-            // The official tool opens a file to write when it hashes it: each gets its own.
+            // Use a copy, because the official `hashkv` opens the file for writing.
             let name = file.file_name().and_then(|name| name.to_str());
-            let name = name.expect("a name of ours");
+            let name = name.expect("a UTF-8 file name");
             fs::copy(file, folder.join(name)).expect("a copy");
             for format in FORMATS {
                 check(&tools, &folder, &["-w", format, "snapshot", "status", name]);
@@ -158,7 +158,7 @@ fn files_of_official_servers_are_read_as_by_the_official_tool() {
     }
 }
 
-/// Both tools change a copy each; then both are read.
+/// Each tool modifies its own copy.
 #[test]
 fn directories_of_official_servers_are_changed_as_by_the_official_tool() {
     let Some(tools) = Tools::new() else { return };
@@ -175,7 +175,7 @@ fn directories_of_official_servers_are_changed_as_by_the_official_tool() {
         check_in(&tools, both, &["defrag", "--data-dir", "data"]);
         let mut targets = vec!["3.6", "3.7", "3.8", "4.0"];
         if subject == Subject::Official371 {
-            // On the way down the official tool falls over what older servers wrote into the log.
+            // The official tool cannot downgrade WALs written by older servers.
             targets.extend(["3.6", "3.5", "3.7"]);
         }
         for target in targets {
@@ -199,13 +199,13 @@ fn directories_of_official_servers_are_changed_as_by_the_official_tool() {
     }
 }
 
-/// Where the page with the newest pair begins. Other pages may be free, which nobody reads.
+/// This page is certainly in use. Damage to a free page would go unnoticed.
 fn last_page_of_keys(image: &[u8]) -> usize {
     let reader = Reader::open(image).expect("a database");
-    let bucket = reader.bucket(schema::KEY).expect("readable");
-    let mut pairs = reader.pairs(&bucket.expect("a bucket")).expect("readable");
+    let bucket = reader.bucket(schema::KEY).expect("a readable database");
+    let mut pairs = reader.pairs(&bucket.expect("a bucket")).expect("a readable database");
     let mut page = 0;
-    while pairs.next().expect("readable").is_some() {
+    while pairs.next().expect("a readable database").is_some() {
         page = pairs.page_offset();
     }
     usize::try_from(page).expect("within the image")
@@ -222,7 +222,7 @@ fn a_damaged_file_is_refused_with_file_and_offset() {
     let damaged = folder.join("damaged");
     for command in [&["snapshot", "status"][..], &["hashkv"]] {
         let refused = |bytes: &[u8], expected: &str| {
-            fs::write(&damaged, bytes).expect("the disk takes it");
+            fs::write(&damaged, bytes).expect("the write succeeds");
             let outcome = call(&tool, &folder, &[command, &["damaged"]].concat());
             assert_eq!(outcome.code, Some(1), "{outcome:?}");
             let stderr = outcome.stderr;
@@ -233,7 +233,7 @@ fn a_damaged_file_is_refused_with_file_and_offset() {
         refused(&whole[..whole.len() / 2], "cut off");
         let page = last_page_of_keys(&whole);
         let mut flipped = whole.clone();
-        // The first bytes of a page are its own number.
+        // A page starts with its own ID.
         flipped[page] ^= 0x55;
         refused(&flipped, &format!("at offset {page}: "));
     }
@@ -250,8 +250,8 @@ fn a_restore_logs_what_the_official_tool_logs() {
     };
     let cluster = "b=http://127.0.0.1:2,a=http://127.0.0.1:1,a=http://127.0.0.1:3";
     let own = "http://127.0.0.1:1,http://127.0.0.1:3";
-    let of_three = ["--name=a", "--initial-cluster", cluster];
-    let of_three = [&of_three[..], &["--initial-advertise-peer-urls", own]].concat();
+    let cluster_flags = ["--name=a", "--initial-cluster", cluster];
+    let cluster_flags = [&cluster_flags[..], &["--initial-advertise-peer-urls", own]].concat();
     let (theirs, ours) = (new_folder(), new_folder());
     for folder in [&theirs, &ours] {
         fs::copy(&saved, folder.join("saved")).expect("a copy");
@@ -259,7 +259,7 @@ fn a_restore_logs_what_the_official_tool_logs() {
     for (number, flags) in [
         &[][..],
         &["--bump-revision=1000", "--mark-compacted"],
-        &of_three,
+        &cluster_flags,
         &["--wal-dir=log"],
     ]
     .into_iter()

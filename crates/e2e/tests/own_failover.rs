@@ -1,5 +1,4 @@
-//! Our etcdctl with a cluster of three whose leader is killed: what goes on for long goes on with
-//! the members that are left.
+//! Our etcdctl against a three-member cluster whose leader changes.
 
 use std::process::Command;
 use std::time::Duration;
@@ -14,7 +13,7 @@ on_each_server!(
     a_leader_is_moved_and_found
 );
 
-/// How long any answer may take: an election of servers and a lease of a minute lie in it.
+/// Covers a leader election plus a 60 s lease.
 const LIMIT: Duration = Duration::from_secs(90);
 fn command(endpoints: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(peers::etcdctl());
@@ -34,11 +33,10 @@ fn wait(process: &Process, text: &str, from: usize) -> usize {
     found.unwrap_or_else(|| panic!("no line with {text:?}: {:?}", process.lines()))
 }
 
-/// The endpoint of the leader.
 fn leader(endpoints: &str) -> String {
     let status = etcdctl(endpoints, &["endpoint", "status"]);
     let line = status.lines().find(|line| {
-        // The ninth column says who leads.
+        // The ninth column is IS LEADER.
         line.split(", ").nth(8) == Some("true")
     });
     let line = line.unwrap_or_else(|| panic!("no leader: {status}"));
@@ -70,18 +68,18 @@ fn what_goes_on_for_long_rides_through_the_death_of_a_leader(subject: Subject) {
 
     let dead = leader(&all);
     let at = endpoints.iter().position(|endpoint| *endpoint == dead);
-    cluster.kill(at.expect("it is one of them"));
+    cluster.kill(at.expect("the leader is a known endpoint"));
     let renewals = keeper.lines().len();
-    // Calls find their way without being told who is left.
+    // The endpoint list still includes the dead member.
     for number in 1..4 {
-        // While the members elect a leader a write fails, and whether it was done is unknown.
+        // During the election, writes fail with an unknown outcome.
         let put = ["put", &format!("k/{number}"), "later"];
         while run(&mut command(&all, &put), "", LIMIT).code != Some(0) {}
     }
     wait(&watch, "k/3", 0);
     wait(&keeper, "keepalived", renewals);
     assert!(holder.is_running() && candidate.is_running() && keeper.is_running());
-    // Every event came once and in order; a write that was tried twice may be there twice.
+    // Every event arrives once and in order. A retried write may have been applied twice.
     let history = etcdctl(&all, &["get", "k/", "--prefix", "-w", "fields"]);
     let versions = history
         .lines()
@@ -101,14 +99,14 @@ fn what_goes_on_for_long_rides_through_the_death_of_a_leader(subject: Subject) {
     assert_eq!(keys.len(), written, "{keys:?}");
     for process in [&mut holder, &mut candidate] {
         process.terminate();
-        let (status, _) = process.wait_exit(LIMIT).expect("it ends");
+        let (status, _) = process.wait_exit(LIMIT).expect("the process exits");
         assert_eq!(status.code(), Some(0), "{:?}", process.lines());
     }
     assert_eq!(etcdctl(&all, &["get", "door/", "--prefix"]), "");
 }
 
 fn a_leader_is_moved_and_found(subject: Subject) {
-    // It moves for no other reason, also where the machine stands still for some seconds.
+    // Avoid spurious elections if the machine stalls for a few seconds.
     let flags = ["--election-timeout=5000"];
     let Some(cluster) = Cluster::start(&[subject; 3], &flags) else {
         return;
@@ -123,7 +121,7 @@ fn a_leader_is_moved_and_found(subject: Subject) {
     let moved = etcdctl(&all, &["move-leader", id]);
     assert!(moved.ends_with(&format!(" to {id}\n")), "{moved}");
     assert_ne!(leader(&all), before);
-    // Only the leader can do it.
+    // The command requires the leader's endpoint.
     let follower = run(&mut command(&before, &["move-leader", id]), "", LIMIT);
     assert_eq!(follower.code, Some(128));
     let expected = format!("Error: no leader endpoint given at [{before}]\n");

@@ -1,5 +1,4 @@
-//! Our etcdctl while its server is killed and started again on the same data: what goes on for long
-//! goes on after it.
+//! Long-running commands of our etcdctl continue after the server is killed and restarted.
 
 use std::process::Command;
 use std::time::Duration;
@@ -20,7 +19,6 @@ on_each_server!(
     a_mirror_of_a_compacted_history_ends
 );
 
-/// How long any answer may take.
 const LIMIT: Duration = Duration::from_secs(120);
 
 fn command(server: &Server, arguments: &[&str]) -> Command {
@@ -30,7 +28,7 @@ fn command(server: &Server, arguments: &[&str]) -> Command {
     command
 }
 
-/// What a command writes that must succeed.
+/// Returns stdout. Panics if the command fails.
 fn etcdctl(server: &Server, arguments: &[&str]) -> String {
     let outcome = run(&mut command(server, arguments), "", LIMIT);
     assert_eq!(outcome.code, Some(0), "{arguments:?}: {}", outcome.stderr);
@@ -41,7 +39,6 @@ fn start(server: &Server, arguments: &[&str]) -> Process {
     Process::spawn(&mut command(server, arguments))
 }
 
-/// Waits for a line and fails with all lines.
 fn wait(process: &Process, text: &str, from: usize) -> usize {
     let found = process.wait_for(text, from, LIMIT);
     found.unwrap_or_else(|| panic!("no line with {text:?}: {:?}", process.lines()))
@@ -72,8 +69,8 @@ fn watches_go_on_without_loss_or_repeats(subject: Subject) {
     }
     expected.extend(["PUT", "k/last", "end"]);
     assert_eq!(watch.lines(), expected);
-    let shown = wait(&commands, "end", 0);
-    // The commands of a response run after it was shown, one after the other.
+    let output = wait(&commands, "end", 0);
+    // The commands run sequentially after the response is printed.
     let ran = || {
         commands
             .lines()
@@ -81,7 +78,7 @@ fn watches_go_on_without_loss_or_repeats(subject: Subject) {
             .filter(|line| *line == "event")
             .count()
     };
-    let mut from = shown;
+    let mut from = output;
     while ran() < 8 {
         from = wait(&commands, "event", from) + 1;
     }
@@ -103,10 +100,10 @@ fn a_lock_is_held_and_handed_on(subject: Subject) {
     assert_eq!(queued(&server).matches("door/").count(), 2);
     assert!(holder.is_running() && waiter.is_running());
     holder.terminate();
-    let (status, _) = holder.wait_exit(LIMIT).expect("it ends");
+    let (status, _) = holder.wait_exit(LIMIT).expect("the process exits");
     assert_eq!(status.code(), Some(0), "{:?}", holder.lines());
     wait(&waiter, "mine", 0);
-    let (status, _) = waiter.wait_exit(LIMIT).expect("it ends");
+    let (status, _) = waiter.wait_exit(LIMIT).expect("the process exits");
     assert_eq!(status.code(), Some(0), "{:?}", waiter.lines());
     assert_eq!(queued(&server), "");
 }
@@ -128,12 +125,12 @@ fn a_leader_leads_on_and_is_followed(subject: Subject) {
     assert!(candidates(&server).contains("one"));
     assert!(leader.is_running() && next.is_running());
     leader.terminate();
-    let (status, _) = leader.wait_exit(LIMIT).expect("it ends");
+    let (status, _) = leader.wait_exit(LIMIT).expect("the process exits");
     assert_eq!(status.code(), Some(0), "{:?}", leader.lines());
     wait(&next, "two", 0);
     wait(&observer, "two", 0);
-    let seen = observer.lines();
-    let values: Vec<&str> = seen
+    let observed = observer.lines();
+    let values: Vec<&str> = observed
         .iter()
         .map(String::as_str)
         .filter(|line| !line.contains('/'))
@@ -165,7 +162,7 @@ fn a_lease_is_kept_alive(subject: Subject) {
     assert!(etcdctl(&server, &["get", "leased"]).contains('1'));
     etcdctl(&server, &["lease", "revoke", &lease]);
     wait(&keeper, "expired or revoked", 0);
-    let (status, _) = keeper.wait_exit(LIMIT).expect("it ends");
+    let (status, _) = keeper.wait_exit(LIMIT).expect("the process exits");
     assert_eq!(status.code(), Some(0));
 }
 
@@ -200,7 +197,7 @@ fn a_mirror_goes_on_when_either_side_restarts(subject: Subject) {
         mirrored(&to, &format!("target-{round}"), "newer");
     }
     assert!(mirror.is_running(), "{:?}", mirror.lines());
-    // The order of revisions is kept: what was deleted before is gone.
+    // Revisions are applied in order, so the earlier deletes are done.
     let source = etcdctl(&from, &["get", "in/", "--prefix"]);
     let copy = etcdctl(&to, &["get", "", "--prefix"]);
     assert_eq!(copy.replace("out/", "in/"), source);
@@ -225,7 +222,7 @@ fn a_mirror_copies_what_the_official_one_copies(subject: Subject) {
         &["--max-txn-ops=2"],
     ];
     for (round, flags) in all_flags.into_iter().enumerate() {
-        // What a round writes is told from what earlier ones wrote.
+        // Unique values distinguish this iteration from earlier ones.
         let (begin, end) = (format!("begin-{round}"), format!("end-{round}"));
         etcdctl(&from, &["put", "in/last", &begin]);
         let copies = [(&official, &one), (&peers::etcdctl(), &other)].map(|(tool, to)| {
@@ -234,7 +231,7 @@ fn a_mirror_copies_what_the_official_one_copies(subject: Subject) {
             mirroring.env("ETCDCTL_ENDPOINTS", from.endpoint());
             mirroring.arg("make-mirror").args(flags).arg(to.endpoint());
             let mirror = Process::spawn(&mut mirroring);
-            // A change of several keys, once the first copy is there.
+            // Change several keys after the initial sync.
             let watch = start(to, &["watch", "", "--prefix", "--rev=2"]);
             wait(&watch, &begin, 0);
             let change =

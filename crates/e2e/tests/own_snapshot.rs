@@ -1,5 +1,4 @@
-//! `snapshot save` of our etcdctl: what it writes is what the official tool writes, and whatever
-//! goes wrong, no half file gets the name.
+//! `snapshot save` in our etcdctl matches the official tool and never leaves a partial file.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -22,9 +21,8 @@ on_each_server!(
     a_signal_or_a_time_limit_leaves_no_file
 );
 
-/// How long any answer may take.
 const LIMIT: Duration = Duration::from_secs(120);
-/// Values that make a snapshot larger than what a broken transfer lets through.
+/// Enough data to exceed what the truncating proxy lets through.
 const VALUES: usize = 40;
 const VALUE_BYTES: usize = 100_000;
 
@@ -39,9 +37,8 @@ impl Folder {
         self.0.join(name).to_str().expect("UTF-8").to_owned()
     }
 
-    /// Names of the files in it.
     fn names(&self) -> Vec<String> {
-        let entries = fs::read_dir(&self.0).expect("a folder");
+        let entries = fs::read_dir(&self.0).expect("a directory");
         let name = |entry: fs::DirEntry| entry.file_name().to_string_lossy().into_owned();
         let mut names: Vec<String> = entries
             .map(|entry| name(entry.expect("an entry")))
@@ -71,10 +68,9 @@ fn etcdctl(endpoint: &str, arguments: &[&str]) -> Outcome {
     )
 }
 
-/// A server with some megabytes in it.
 fn filled(subject: Subject) -> Option<Server> {
     let server = Server::start(subject, &[])?;
-    // It stands in the database, of which two are compared.
+    // The storage version is part of the snapshot, so it must not change between two saves.
     server.wait_storage_version();
     for number in 0..VALUES {
         let mut put = command(
@@ -98,7 +94,7 @@ fn the_same_snapshot_as_with_the_official_tool(subject: Subject) {
         return;
     };
     let folder = Folder::new();
-    let shown = [official, peers::etcdctl()].map(|tool| {
+    let output = [official, peers::etcdctl()].map(|tool| {
         let file = folder.file("snapshot");
         let save = ["snapshot", "save", &file];
         let outcome = run(&mut command(&tool, &server.endpoint(), &save), "", LIMIT);
@@ -110,10 +106,10 @@ fn the_same_snapshot_as_with_the_official_tool(subject: Subject) {
         assert_eq!(folder.names(), ["snapshot"]);
         (outcome.stdout, mode, status.stdout)
     });
-    assert_eq!(shown[0], shown[1]);
+    assert_eq!(output[0], output[1]);
 }
 
-/// A limit on the size of files stands for a disk that is full.
+/// A file size limit simulates a full disk.
 fn a_full_disk_leaves_the_older_file(subject: Subject) {
     let Some(server) = filled(subject) else {
         return;
@@ -131,14 +127,15 @@ fn a_full_disk_leaves_the_older_file(subject: Subject) {
         .args(["-c", &script]);
     let outcome = run(&mut shell, "", LIMIT);
     assert_eq!(outcome.code, Some(5), "{}", outcome.stderr);
-    let complaint = format!("Error: could not write snapshot: write {file}.part: file too large\n");
-    assert!(outcome.stderr.ends_with(&complaint), "{}", outcome.stderr);
+    let expected_error = format!("Error: could not write snapshot: write {file}.part: file too large\n");
+    assert!(outcome.stderr.ends_with(&expected_error), "{}", outcome.stderr);
     assert_eq!(outcome.stdout, "");
     assert_eq!(folder.names(), ["snapshot"]);
     assert_eq!(fs::read(&file).expect("the file"), b"older");
 }
 
-/// Passes connections on to `port` and cuts them when this many bytes went to the client.
+/// Forwards to `port` and closes each connection after `bytes_max` response bytes. Returns the listening
+/// port.
 fn cutting_proxy(port: u16, bytes_max: usize) -> u16 {
     let listen = free_port();
     let listener = TcpListener::bind(("127.0.0.1", listen)).expect("a port");
@@ -160,7 +157,7 @@ fn cutting_proxy(port: u16, bytes_max: usize) -> u16 {
                 }
                 left -= length;
             }
-            // Whoever is gone already needs no end.
+            // Either side may already be closed.
             let _ = client.shutdown(Shutdown::Both);
             let _ = server.shutdown(Shutdown::Both);
         }
@@ -178,8 +175,8 @@ fn a_broken_transfer_leaves_no_file(subject: Subject) {
     let endpoint = format!("127.0.0.1:{proxy}");
     let outcome = etcdctl(&endpoint, &["snapshot", "save", &file]);
     assert_eq!(outcome.code, Some(5), "{}", outcome.stderr);
-    let complaint = "Error: could not write snapshot: rpc error: code = Unavailable";
-    assert!(outcome.stderr.contains(complaint), "{}", outcome.stderr);
+    let expected_error = "Error: could not write snapshot: rpc error: code = Unavailable";
+    assert!(outcome.stderr.contains(expected_error), "{}", outcome.stderr);
     assert_eq!(folder.names(), [""; 0]);
 }
 
@@ -187,7 +184,7 @@ fn a_signal_or_a_time_limit_leaves_no_file(subject: Subject) {
     let Some(server) = Server::prepare(subject, &[]) else {
         return;
     };
-    // Nobody listens: it waits as long as it takes.
+    // The server is not started, so etcdctl waits indefinitely.
     let folder = Folder::new();
     let file = folder.file("snapshot");
     let endpoint = format!("127.0.0.1:{}", server.port());
@@ -200,7 +197,7 @@ fn a_signal_or_a_time_limit_leaves_no_file(subject: Subject) {
     );
     assert_eq!(folder.names(), ["snapshot.part"]);
     saving.terminate();
-    let (status, _) = saving.wait_exit(LIMIT).expect("it ends");
+    let (status, _) = saving.wait_exit(LIMIT).expect("the process exits");
     assert_eq!(status.code(), Some(5), "{:?}", saving.lines());
     assert_eq!(folder.names(), [""; 0]);
     let outcome = etcdctl(

@@ -1,5 +1,5 @@
-//! What our etcdctl does where a person sits: bars, advice, hidden passwords, completion. And that a
-//! pipe sees none of it.
+//! Terminal features of our etcdctl: progress bars, hints, password prompts and completion. Piped output
+//! stays plain.
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};
@@ -18,21 +18,21 @@ use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
 on_each_server!(a_password_is_asked_for_twice_and_not_shown);
 
-/// How long any command may take: the longest one writes 10,000 values.
+/// The slowest command writes 10,000 values.
 const LIMIT: Duration = Duration::from_secs(300);
 
-/// A terminal: the side of the person and the side of the program.
+/// Returns the master side and the side for the child process.
 fn terminal() -> (OwnedFd, File) {
-    let person = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
-    grantpt(&person).expect("its rights");
-    unlockpt(&person).expect("it is unlocked");
-    let name = ptsname(&person, Vec::new()).expect("its name");
+    let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
+    grantpt(&master).expect("grantpt succeeds");
+    unlockpt(&master).expect("unlockpt succeeds");
+    let name = ptsname(&master, Vec::new()).expect("ptsname succeeds");
     let name = name.to_str().expect("a path in ASCII");
     let mut options = File::options();
-    // Or it becomes that of this process, where it leads a session, and ends it when it is closed.
+    // Otherwise a session leader would acquire it as its controlling terminal and get SIGHUP when it closes.
     options.custom_flags(OFlags::NOCTTY.bits().cast_signed());
     let program = options.read(true).write(true).open(name);
-    (person, program.expect("the side of the program"))
+    (master, program.expect("the pty opens"))
 }
 
 fn etcdctl(endpoint: &str, arguments: &[&str]) -> Command {
@@ -45,61 +45,60 @@ fn piped(endpoint: &str, arguments: &[&str]) -> Outcome {
     run(&mut etcdctl(endpoint, arguments), "", LIMIT)
 }
 
-/// Runs a command on a terminal, types these lines, and returns what the screen shows.
+/// Types one line of `typed` at each prompt. Returns the exit code and the terminal output.
 fn on_terminal(mut command: Command, typed: &str) -> (Option<i32>, String) {
-    let (person, program) = terminal();
+    let (master, program) = terminal();
     let side = || Stdio::from(program.try_clone().expect("a handle"));
     let mut child = command
         .stdin(side())
         .stdout(side())
         .stderr(side())
         .spawn()
-        .expect("it starts");
-    // With the last handle of the program's side the reading ends.
+        .expect("the process starts");
+    // Reads end only when every handle to the child's side is closed.
     drop(command);
     drop(program);
-    let mut person = File::from(person);
-    let mut writer = person.try_clone().expect("a handle");
+    let mut master = File::from(master);
+    let mut writer = master.try_clone().expect("a handle");
     let mut lines = typed
         .lines()
         .map(str::to_owned)
         .collect::<Vec<_>>()
         .into_iter();
-    let mut shown = Vec::new();
+    let mut output = Vec::new();
     let mut buffer = [0; 4096];
     let mut answered = 0;
-    // The end of a terminal is an error of input.
-    while let Ok(length @ 1..) = person.read(&mut buffer) {
-        shown.extend_from_slice(&buffer[..length]);
-        // A line is typed at each prompt.
-        let prompts = String::from_utf8_lossy(&shown).matches(": ").count();
+    // A closed pty reports EIO rather than end of file.
+    while let Ok(length @ 1..) = master.read(&mut buffer) {
+        output.extend_from_slice(&buffer[..length]);
+        let prompts = String::from_utf8_lossy(&output).matches(": ").count();
         while answered < prompts {
             answered += 1;
             if let Some(line) = lines.next() {
                 writer
                     .write_all(format!("{line}\n").as_bytes())
-                    .expect("the terminal takes it");
+                    .expect("the pty is writable");
             }
         }
     }
-    let status = child.wait().expect("our own child");
-    (status.code(), String::from_utf8_lossy(&shown).into_owned())
+    let status = child.wait().expect("the child process exists");
+    (status.code(), String::from_utf8_lossy(&output).into_owned())
 }
 
 #[test]
 fn errors_name_the_endpoint_and_the_remedy_on_a_terminal_alone() {
     let endpoint = format!("127.0.0.1:{}", free_port());
-    // Long enough for a first try, on a machine that is busy with something else.
+    // Long enough for one connection attempt on a busy machine.
     let get = ["get", "a", "--command-timeout=4s"];
-    let (code, shown) = on_terminal(etcdctl(&endpoint, &get), "");
+    let (code, output) = on_terminal(etcdctl(&endpoint, &get), "");
     assert_eq!(code, Some(1));
-    let shown: Vec<&str> = shown.lines().collect();
-    assert_eq!(shown[0], "Error: context deadline exceeded");
+    let output: Vec<&str> = output.lines().collect();
+    assert_eq!(output[0], "Error: context deadline exceeded");
     assert!(
-        shown[1].contains(&endpoint) && shown[1].contains("refused"),
-        "{shown:?}"
+        output[1].contains(&endpoint) && output[1].contains("refused"),
+        "{output:?}"
     );
-    assert!(shown[2].contains("does the server run"), "{shown:?}");
+    assert!(output[2].contains("does the server run"), "{output:?}");
     let outcome = piped(&endpoint, &get);
     assert!(
         !outcome.stderr.contains("does the server run"),
@@ -132,11 +131,11 @@ fn long_work_shows_a_bar_on_a_terminal_alone() {
             "--auto-defrag",
         ],
     ] {
-        let (code, shown) = on_terminal(etcdctl(&endpoint, arguments), "");
-        assert_eq!(code, Some(0), "{shown}");
+        let (code, output) = on_terminal(etcdctl(&endpoint, arguments), "");
+        assert_eq!(code, Some(0), "{output}");
         assert!(
-            shown.contains("\r\x1b[K[") && shown.contains("% "),
-            "{shown}"
+            output.contains("\r\x1b[K[") && output.contains("% "),
+            "{output}"
         );
         let outcome = piped(&endpoint, arguments);
         assert_eq!(outcome.code, Some(0), "{}", outcome.stderr);
@@ -170,39 +169,39 @@ fn a_check_of_memory_says_what_it_did() {
     assert_eq!(left.stdout, "");
 }
 
+/// Types as soon as the prompt appears: turning off echo must not discard pending input.
 fn a_password_is_asked_for_twice_and_not_shown(subject: Subject) {
     let Some(server) = Server::start(subject, &[]) else {
         return;
     };
     let endpoint = server.endpoint();
     let add = etcdctl(&endpoint, &["user", "add", "root"]);
-    let (code, shown) = on_terminal(add, "hidden word\nhidden word\n");
-    assert_eq!(code, Some(0), "{shown}");
+    let (code, output) = on_terminal(add, "hidden word\nhidden word\n");
+    assert_eq!(code, Some(0), "{output}");
     let expected = "Password of root: \r\nType password of root again for confirmation: \r\n\
                     User root created\r\n";
-    assert_eq!(shown, expected);
+    assert_eq!(output, expected);
     let passwd = etcdctl(&endpoint, &["user", "passwd", "root"]);
-    let (code, shown) = on_terminal(passwd, "one\nother\n");
+    let (code, output) = on_terminal(passwd, "one\nother\n");
     assert_eq!(code, Some(128));
     assert!(
-        shown.ends_with("Error: given passwords are different\r\n"),
-        "{shown}"
+        output.ends_with("Error: given passwords are different\r\n"),
+        "{output}"
     );
     let outcome = piped(&endpoint, &["auth", "enable"]);
     assert_eq!(outcome.code, Some(0), "{}", outcome.stderr);
     let login = etcdctl(&endpoint, &["--user=root", "get", "a"]);
-    let (code, shown) = on_terminal(login, "wrong\n");
-    assert_eq!((code, shown.contains("wrong")), (Some(2), false), "{shown}");
+    let (code, output) = on_terminal(login, "wrong\n");
+    assert_eq!((code, output.contains("wrong")), (Some(2), false), "{output}");
     let advice = "Is the name and password of --user right?";
-    assert!(shown.contains(advice), "{shown}");
+    assert!(output.contains(advice), "{output}");
 }
 
-/// Asks a shell that has read the script what it offers for a line.
 fn offered(line: &str) -> Vec<String> {
     let tool = peers::etcdctl();
     let folder = tool
         .parent()
-        .expect("a folder")
+        .expect("a directory")
         .to_str()
         .expect("UTF-8")
         .to_owned();
@@ -238,7 +237,7 @@ fn bash_completes_commands_flags_and_values() {
     }
 }
 
-/// The test of the check itself takes as long as the check.
+/// Slow: `check perf` runs for a fixed duration.
 #[test]
 fn a_check_of_speed_ends_with_a_verdict() {
     let Some(server) = Server::start(Subject::Kvorum, &[]) else {
@@ -249,12 +248,12 @@ fn a_check_of_speed_ends_with_a_verdict() {
         let check = ["check", "perf", "--prefix=speed/", "--auto-compact"];
         run(&mut etcdctl(&endpoint, &check), "", LIMIT)
     });
-    let outcome = check.join().expect("it ends");
+    let outcome = check.join().expect("the process exits");
     let lines: Vec<&str> = outcome.stdout.lines().collect();
     for (line, start) in lines.iter().zip(["Compacting", "Compacted"]) {
         assert!(line.starts_with(start), "{lines:?}");
     }
-    // How fast it was is this machine's affair, and so is how slow the slowest of 9,000 writes was.
+    // Throughput and latency depend on the machine, so either verdict is acceptable.
     assert!(lines[2].contains("Throughput"), "{lines:?}");
     let verdict = *lines.last().expect("a verdict");
     let expected = if outcome.code == Some(0) {

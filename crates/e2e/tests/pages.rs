@@ -1,4 +1,4 @@
-//! The pages beside the gRPC API: health, version, and metrics that move.
+//! HTTP endpoints: health, version and metrics.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -85,10 +85,10 @@ fn pages_answer_as_official_ones(subject: Subject) {
         assert_eq!(header(&page, "access-control-allow-origin"), "*", "{path}");
     }
     let post = "POST /health HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
-    let answer = exchange(server.port(), post.as_bytes()).expect("an answer");
-    let answer = String::from_utf8_lossy(&answer).to_lowercase();
-    assert!(answer.starts_with("http/1.1 405"), "{answer}");
-    assert!(answer.contains("\r\nallow: get\r\n"), "{answer}");
+    let response = exchange(server.port(), post.as_bytes()).expect("a response");
+    let response = String::from_utf8_lossy(&response).to_lowercase();
+    assert!(response.starts_with("http/1.1 405"), "{response}");
+    assert!(response.contains("\r\nallow: get\r\n"), "{response}");
 }
 
 fn header<'a>(page: &'a Page, name: &str) -> &'a str {
@@ -100,7 +100,7 @@ fn version_is_3_7_1(subject: Subject) {
         return;
     };
     let versions = || {
-        let page = get(server.port(), "/version").expect("a page");
+        let page = get(server.port(), "/version").expect("an HTTP response");
         assert_eq!(header(&page, "content-type"), "application/json");
         let versions: serde_json::Value = serde_json::from_str(&page.body).expect("JSON");
         assert_eq!(versions["etcdserver"], "3.7.1");
@@ -114,7 +114,6 @@ fn version_is_3_7_1(subject: Subject) {
     assert!(found.is_some(), "not decided: {}", versions());
 }
 
-/// How often a version that is not decided is looked at again.
 const VERSION_LOOKS_MAX: usize = 50_000;
 
 fn grpc_health_says_serving(subject: Subject) {
@@ -122,7 +121,7 @@ fn grpc_health_says_serving(subject: Subject) {
         return;
     };
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("connects");
+        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
         let check = async |service: &str| -> Result<HealthCheckResponse, Failure> {
             let request = HealthCheckRequest {
                 service: service.to_owned(),
@@ -132,7 +131,7 @@ fn grpc_health_says_serving(subject: Subject) {
                 .await
         };
         // 1 is SERVING.
-        assert_eq!(check("").await.expect("an answer").status, 1);
+        assert_eq!(check("").await.expect("a response").status, 1);
         let unknown = Failure::Status {
             code: 5,
             message: "unknown service".to_owned(),
@@ -141,7 +140,7 @@ fn grpc_health_says_serving(subject: Subject) {
     });
 }
 
-/// Name and type of what dashboards and alerts in wide use read.
+/// Metrics that common dashboards and alerts rely on.
 const TYPES: [(&str, &str); 30] = [
     ("etcd_cluster_version", "gauge"),
     ("etcd_debugging_lease_granted_total", "counter"),
@@ -175,10 +174,10 @@ const TYPES: [(&str, &str); 30] = [
     ("process_resident_memory_bytes", "gauge"),
 ];
 
-/// The metrics page once the start is over, which ends with the version of the cluster.
+/// Waits for the cluster version, which is the last step of startup.
 fn settled(server: &Server) -> Page {
     server.wait("cluster version among the metrics", || {
-        let page = get(server.port(), "/metrics").expect("a page");
+        let page = get(server.port(), "/metrics").expect("an HTTP response");
         let now = samples(&page.body);
         let version = now.contains_key("etcd_cluster_version{cluster_version=\"3.7\"}");
         let is_settled = version && now.get("etcd_server_proposals_pending") == Some(&0.0);
@@ -215,8 +214,7 @@ fn metrics_have_the_official_types(subject: Subject) {
     }
 }
 
-/// What the workload below does to each of these, exactly. The compacted revision of a store that
-/// was never compacted is -1.
+/// Exact changes caused by the workload. The compacted revision starts at -1.
 const MOVES: [(&str, f64); 28] = [
     ("etcd_mvcc_put_total", 12.0),
     ("etcd_mvcc_delete_total", 2.0),
@@ -243,7 +241,7 @@ const MOVES: [(&str, f64); 28] = [
     ("grpc_server_started_total{Watch}", 1.0),
     ("grpc_server_msg_sent_total{LeaseKeepAlive}", 1.0),
     ("grpc_server_msg_received_total{Put}", 11.0),
-    // A refusal that stands in the log, or comes from a read, is a request that went well.
+    // Errors from apply or from a read still count as `success="true"`.
     (
         "etcd_server_request_duration_seconds_count{success=\"true\",type=\"Put\"}",
         11.0,
@@ -258,8 +256,8 @@ const MOVES: [(&str, f64); 28] = [
     ),
 ];
 
-/// What grows by an amount that is the server's own affair. Commits of the backend are not among
-/// them: ours has no backend that would commit ten times a second.
+/// Metrics that grow by an implementation-specific amount. Backend commits are excluded, because Kvorum has
+/// no periodic commit.
 const GROWS: [&str; 10] = [
     "etcd_disk_wal_fsync_duration_seconds_count",
     "etcd_disk_wal_write_bytes_total",
@@ -279,14 +277,14 @@ fn metrics_move_as_official_ones(subject: Subject) {
     };
     let before = short(&settled(&server).body);
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("connects");
+        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
         // The watch stays open while the page is read.
         let _watch = workload(&connection).await.expect("the workload runs");
-        get(server.port(), "/health").expect("a page");
-        // Some is counted behind the answer to what it counts.
+        get(server.port(), "/health").expect("an HTTP response");
+        // Some metrics are updated after the response is sent.
         let started = Instant::now();
         loop {
-            let after = short(&get(server.port(), "/metrics").expect("a page").body);
+            let after = short(&get(server.port(), "/metrics").expect("an HTTP response").body);
             let wrong = wrong_moves(&before, &after);
             if wrong.is_empty() {
                 break;
@@ -296,44 +294,42 @@ fn metrics_move_as_official_ones(subject: Subject) {
     });
 }
 
-/// What moved otherwise than it should.
 fn wrong_moves(before: &BTreeMap<String, f64>, after: &BTreeMap<String, f64>) -> Vec<String> {
-    let moved = |name: &str| {
+    let delta = |name: &str| {
         let value = |page: &BTreeMap<String, f64>| page.get(name).copied().unwrap_or_default();
         value(after) - value(before)
     };
     let mut wrong: Vec<String> = MOVES
         .iter()
-        .filter(|(name, by)| (moved(name) - by).abs() > f64::EPSILON)
-        .map(|(name, by)| format!("{name} moved by {} instead of {by}", moved(name)))
+        .filter(|(name, by)| (delta(name) - by).abs() > f64::EPSILON)
+        .map(|(name, by)| format!("{name} changed by {} instead of {by}", delta(name)))
         .collect();
-    let still = GROWS.iter().filter(|name| moved(name) <= 0.0);
-    wrong.extend(still.map(|name| format!("{name} did not grow")));
+    let unchanged = GROWS.iter().filter(|name| delta(name) <= 0.0);
+    wrong.extend(unchanged.map(|name| format!("{name} did not grow")));
     wrong
 }
 
-/// Official servers have a counter for streams of clients that fail, and hardly ever count: a stream that breaks is one
-/// that its client has given up.
+/// Official servers treat a broken stream as canceled by the client.
 fn broken_streams_of_clients_do_not_count(subject: Subject) {
     let Some(server) = Server::start(subject, &[]) else {
         return;
     };
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("connects");
+        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
         for method in [
             "etcdserverpb.Watch/Watch",
             "etcdserverpb.Lease/LeaseKeepAlive",
         ] {
             let mut stream = connection.start(method, &[]).await.expect("a stream");
-            let rubbish = kvorum_e2e::grpc::frame(b"\xff\xff");
-            stream.send_raw(rubbish, false).expect("it takes bytes");
+            let garbage = kvorum_e2e::grpc::frame(b"\xff\xff");
+            stream.send_raw(garbage, false).expect("the stream is open");
             let ended = stream.next_bytes().await;
-            ended.expect_err("rubbish ends the stream");
+            ended.expect_err("an invalid message fails the stream");
             let mut stream = connection.start(method, &[]).await.expect("a stream");
             stream.reset();
         }
     });
-    let page = get(server.port(), "/metrics").expect("a page");
+    let page = get(server.port(), "/metrics").expect("an HTTP response");
     let counted = "etcd_network_server_stream_failures_total{";
     let line = page.body.lines().find(|line| line.starts_with(counted));
     assert_eq!(line, None);
@@ -344,7 +340,7 @@ fn an_alarm_shows_in_the_metrics(subject: Subject) {
         return;
     };
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("connects");
+        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
         let switch = async |action: AlarmAction| {
             let request = AlarmRequest {
                 action: action as i32,
@@ -354,12 +350,12 @@ fn an_alarm_shows_in_the_metrics(subject: Subject) {
             let _: AlarmResponse = connection
                 .call("etcdserverpb.Maintenance/Alarm", &request)
                 .await
-                .expect("an answer");
+                .expect("a response");
         };
-        // It is shown behind the answer.
+        // The metric is updated after the response is sent.
         let shows = |raised: bool| {
             server.wait("alarm in the metrics", || {
-                let page = get(server.port(), "/metrics").expect("a page").body;
+                let page = get(server.port(), "/metrics").expect("an HTTP response").body;
                 let name = "etcd_debugging_server_alarms{alarm_type=\"CORRUPT\",server_id=\"1\"}";
                 (raised == (samples(&page).get(name) == Some(&1.0))).then_some(())
             });
@@ -371,7 +367,7 @@ fn an_alarm_shows_in_the_metrics(subject: Subject) {
     });
 }
 
-/// Samples with gRPC labels cut down to method and code.
+/// Reduces gRPC labels to method and code.
 fn short(page: &str) -> BTreeMap<String, f64> {
     let mut shortened = BTreeMap::new();
     for (name, value) in samples(page) {
@@ -393,8 +389,8 @@ fn short(page: &str) -> BTreeMap<String, f64> {
     shortened
 }
 
-/// 12 puts (2 of them in a transaction), 2 deletes (one by a lease), a read, a compaction, a lease
-/// and two mistakes, seen by a watcher.
+/// 12 puts (2 in a transaction), 2 deletes (one by lease revocation), a read, a compaction and two failing
+/// requests. Returns the open watch that observed them.
 async fn workload(connection: &Connection) -> Result<kvorum_e2e::grpc::Stream, Failure> {
     let zero = bytes::Bytes::from_static(b"\0");
     let create = WatchCreateRequest {
@@ -478,12 +474,12 @@ async fn workload(connection: &Connection) -> Result<kvorum_e2e::grpc::Stream, F
     let refused = connection
         .call::<RangeResponse>("etcdserverpb.KV/Range", &future)
         .await;
-    assert!(refused.is_err(), "the future was read");
+    assert!(refused.is_err(), "a read at a future revision succeeded");
     let orphan = put("orphan".to_owned(), 404);
     let refused = connection
         .call::<PutResponse>("etcdserverpb.KV/Put", &orphan)
         .await;
-    assert!(refused.is_err(), "a lease that is none was taken");
+    assert!(refused.is_err(), "a put with an unknown lease succeeded");
     let mut events = 0;
     while events < 14 {
         let response = watch.next::<WatchResponse>().await?;

@@ -20,10 +20,9 @@ fn json(command: &mut Command) -> Value {
     serde_json::from_str(&stdout(command.arg("--write-out=json"))).expect("JSON")
 }
 
-/// Unpacks one member's directory from an archive.
 fn unpack(archive: &str, member: &str, target: &Path) {
     let archives = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/testdata/release-0.1.0");
-    fs::create_dir_all(target).expect("a folder");
+    fs::create_dir_all(target).expect("a directory");
     let mut tar = Command::new("tar");
     tar.current_dir(target)
         .args(["--strip-components=1", "-xf"]);
@@ -32,7 +31,7 @@ fn unpack(archive: &str, member: &str, target: &Path) {
 
 #[test]
 fn single_member_of_release_0_1_0_starts_with_its_data() {
-    let mut server = Server::prepare(Subject::Kvorum, &[]).expect("it is built");
+    let mut server = Server::prepare(Subject::Kvorum, &[]).expect("Kvorum is built");
     unpack("single.tar.xz", "d", &server.data_directory());
     let endpoint = server.endpoint();
     let etcdctl = |line: &str| {
@@ -82,6 +81,6 @@ fn cluster_members_of_release_0_1_0_keep_their_hash() {
                 .arg(folder.join("member/snap/db")),
         );
         assert_eq!(hash["hash"], 3_672_521_890_u32);
-        fs::remove_dir_all(folder).expect("the folder exists");
+        fs::remove_dir_all(folder).expect("the directory exists");
     }
 }

@@ -1,4 +1,4 @@
-//! A running server as operators meet it: its log, its pages before there is a quorum, its connections.
+//! Operational behavior: logging, HTTP endpoints before there is a quorum, and TCP keepalive.
 
 use std::io::{BufRead as _, BufReader, PipeReader, PipeWriter, Write as _, pipe};
 use std::os::unix::process::ExitStatusExt as _;
@@ -23,13 +23,13 @@ on_each_server!(
 const SIGTERM: i32 = 15;
 /// gRPC code.
 const UNAVAILABLE: u32 = 14;
-/// How long the end may take: calls in flight get half a second, the log a second.
+/// Shutdown allows 500 ms for in-flight calls and 1 s to flush the log.
 const STOP_LIMIT: Duration = Duration::from_millis(2500);
 
-/// What a pipe holds that nobody reads.
+/// Capacity of a pipe.
 const PIPE_BYTES: usize = 65_536;
 
-/// A pipe that is full before the server starts, as one is whose reader hung in the life of the server before.
+/// Simulates a log reader that was already hung before the server started.
 fn full_pipe() -> (PipeReader, PipeWriter) {
     let (reader, mut writer) = pipe().expect("a pipe");
     writer
@@ -38,20 +38,19 @@ fn full_pipe() -> (PipeReader, PipeWriter) {
     (reader, writer)
 }
 
-/// A process that is killed when this is dropped.
 struct Killed(Child);
 
 impl Killed {
     fn terminate(&mut self) -> (ExitStatus, Duration) {
         let took = MachineTime::start();
-        kill_process(Pid::from_child(&self.0), Signal::TERM).expect("our own child");
-        (self.0.wait().expect("our own child"), took.elapsed())
+        kill_process(Pid::from_child(&self.0), Signal::TERM).expect("the child process exists");
+        (self.0.wait().expect("the child process exists"), took.elapsed())
     }
 }
 
 impl Drop for Killed {
     fn drop(&mut self) {
-        // It may have ended.
+        // It may already have exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -74,16 +73,16 @@ fn hung_log_readers_cost_lines_and_no_requests() {
     let mut command = server.command(server.port());
     let child = command.stdout(hung).stderr(hung_too).spawn();
     let mut child = Killed(child.expect("the server starts"));
-    // Or the pipes would not end with the process.
+    // Close our copies of the write ends, or the readers never see end of file.
     drop(command);
     server.wait("server", || http::get(server.port(), "/version").ok());
-    // The log quotes what it does not know.
+    // Unknown check names are logged, which produces long lines.
     let page = format!("/livez?exclude={}", "x".repeat(50_000));
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("connects");
+        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
         for _ in 0..REQUESTS {
             connection.put_bytes("k", 1).await.expect("put");
-            let live = http::get(server.port(), &page).expect("a page");
+            let live = http::get(server.port(), &page).expect("an HTTP response");
             assert_eq!(live.status, 200);
         }
     });
@@ -92,12 +91,12 @@ fn hung_log_readers_cost_lines_and_no_requests() {
         http::get(server.port(), "/health").expect("health").status,
         200
     );
-    // One reader comes back.
+    // Resume reading one of the pipes.
     let lines = BufReader::new(stderr).lines();
     let mut lines = lines.map(|line| line.expect("text"));
     let gap = lines.find(|line| line.contains("dropped log lines"));
     let gap: serde_json::Value =
-        serde_json::from_str(&gap.expect("a line that says so")).expect("JSON");
+        serde_json::from_str(&gap.expect("a line about dropped logs")).expect("JSON");
     assert!(gap["dropped-lines"].as_u64() > Some(0), "{gap}");
     let (status, took) = child.terminate();
     assert_eq!(status.signal(), Some(SIGTERM), "{status}");
@@ -110,7 +109,7 @@ fn hung_log_readers_cost_lines_and_no_requests() {
     );
 }
 
-/// The first of three members, the others of which do not run.
+/// Starts one member of three.
 fn one_of_three(subject: Subject, flags: &[&str]) -> Option<Cluster> {
     let mut cluster = Cluster::prepare(&[subject; 3], flags)?;
     cluster.launch(0);
@@ -118,11 +117,10 @@ fn one_of_three(subject: Subject, flags: &[&str]) -> Option<Cluster> {
 }
 
 fn page(cluster: &Cluster, port: u16, path: &str) -> (u16, String) {
-    let page = cluster.wait("answer", || http::get(port, path).ok());
+    let page = cluster.wait("HTTP response", || http::get(port, path).ok());
     (page.status, page.body)
 }
 
-/// What orchestrators ask of a member that waits for others.
 fn check_probes(cluster: &Cluster, port: u16) {
     assert_eq!(page(cluster, port, "/livez"), (200, "ok\n".to_owned()));
     let (status, ready) = page(cluster, port, "/readyz");
@@ -149,8 +147,8 @@ fn unreachable_peers_are_named_in_the_log(subject: Subject) {
     let Some(cluster) = one_of_three(subject, &[]) else {
         return;
     };
-    for place in [1, 2] {
-        let port = cluster.peer_port(place);
+    for member in [1, 2] {
+        let port = cluster.peer_port(member);
         let error = format!("dial tcp 127.0.0.1:{port}: connect: connection refused");
         let line = cluster.wait("line about the peer", || {
             let lines = cluster.log(0).into_iter();
@@ -178,8 +176,8 @@ fn client_port_serves_pages_at_once_and_grpc_with_the_quorum() {
         "{version}"
     );
     block_on(async {
-        let connection = Connection::open(port).await.expect("connects");
-        // Official clients repeat a write only after an error with this text.
+        let connection = Connection::open(port).await.expect("the server accepts connections");
+        // Official clients retry a write only after an error with this text.
         let refused = Failure::Status {
             code: UNAVAILABLE,
             message: "there is no connection available".to_owned(),
@@ -189,7 +187,7 @@ fn client_port_serves_pages_at_once_and_grpc_with_the_quorum() {
         let watch = watch.as_mut().expect("a stream");
         assert_eq!(watch.next_bytes().await, Err(refused));
         assert!(!cluster.logs(0, "ready to serve client requests", Duration::ZERO));
-        // The same connection serves when the others are there.
+        // The same connection works once there is a quorum.
         cluster.launch(1);
         cluster.wait_ready(0);
         connection.put_bytes("k", 1).await.expect("put");
@@ -203,9 +201,9 @@ fn sigterm_ends_a_member_that_waits_for_a_quorum() {
     };
     let port = cluster.client_port(0);
     page(&cluster, port, "/livez");
-    let asking = std::thread::spawn(move || http::get(port, "/readyz"));
+    let probe = std::thread::spawn(move || http::get(port, "/readyz"));
     let (status, took) = block_on(async {
-        let connection = Connection::open(port).await.expect("connects");
+        let connection = Connection::open(port).await.expect("the server accepts connections");
         let call = connection.start("etcdserverpb.Watch/Watch", &[]).await;
         let ended = cluster.terminate(0);
         drop(call);
@@ -213,11 +211,11 @@ fn sigterm_ends_a_member_that_waits_for_a_quorum() {
     });
     assert_eq!(status.signal(), Some(SIGTERM), "{status}");
     assert!(took < STOP_LIMIT, "took {took:?}");
-    // Cut off or refused, it does not matter.
-    let _ = asking.join().expect("no panic");
+    // Either a reset or an error response is fine.
+    let _ = probe.join().expect("no panic");
 }
 
-/// The leader moves to another address while a member is down, which then knows only the old one.
+/// The leader's peer URL changes while a member is down, so that member knows only the old URL.
 #[test]
 fn a_member_is_served_by_a_leader_whose_address_has_changed() {
     let Some(mut cluster) = Cluster::prepare(&[Subject::Kvorum; 3], &[]) else {
@@ -243,8 +241,9 @@ fn a_member_is_served_by_a_leader_whose_address_has_changed() {
     assert_eq!(failed, None, "its first proposal was lost");
 }
 
-/// Timer of a TCP connection as the kernel's table shows it: kind, and hundredths of a second until it fires.
-fn timers(local: impl Fn(u16, u16) -> bool) -> Vec<(u8, u64)> {
+/// Returns the timer kind and remaining time (in 10 ms units) of each established connection whose local and
+/// remote ports match.
+fn timers(ports_match: impl Fn(u16, u16) -> bool) -> Vec<(u8, u64)> {
     const ESTABLISHED: &str = "01";
     let table = ["/proc/net/tcp", "/proc/net/tcp6"].map(std::fs::read_to_string);
     let table = table
@@ -253,7 +252,7 @@ fn timers(local: impl Fn(u16, u16) -> bool) -> Vec<(u8, u64)> {
     let connections = table.lines().filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let port = |field: &str| u16::from_str_radix(field.rsplit_once(':')?.1, 16).ok();
-        let ours = *fields.get(3)? == ESTABLISHED && local(port(fields[1])?, port(fields[2])?);
+        let ours = *fields.get(3)? == ESTABLISHED && ports_match(port(fields[1])?, port(fields[2])?);
         let (kind, rest) = fields[5].split_once(':')?;
         let hex = |text| u64::from_str_radix(text, 16).ok();
         ours.then_some((hex(kind)? as u8, hex(rest)?))
@@ -261,7 +260,7 @@ fn timers(local: impl Fn(u16, u16) -> bool) -> Vec<(u8, u64)> {
     connections.collect()
 }
 
-/// The timer that asks a silent host whether it is there.
+/// The keepalive timer kind in `/proc/net/tcp`.
 const KEEPALIVE: u8 = 2;
 
 fn silent_clients_are_asked_whether_they_live(subject: Subject) {
@@ -271,7 +270,7 @@ fn silent_clients_are_asked_whether_they_live(subject: Subject) {
         return;
     };
     for port in [server.port(), metrics] {
-        let _client = std::net::TcpStream::connect(("127.0.0.1", port)).expect("connects");
+        let _client = std::net::TcpStream::connect(("127.0.0.1", port)).expect("the server accepts connections");
         let after = server.wait("keepalive timer", || {
             let timers = timers(|local, _| local == port);
             let timer = timers.iter().find(|(kind, _)| *kind == KEEPALIVE);
@@ -286,8 +285,8 @@ fn peers_notice_that_a_host_is_gone_within_seconds() {
     let Some(cluster) = Cluster::start(&[Subject::Kvorum; 2], &[]) else {
         return;
     };
-    let peers = [0, 1].map(|place| cluster.peer_port(place));
-    // Data under way has a timer of its own for a moment.
+    let peers = [0, 1].map(|member| cluster.peer_port(member));
+    // Unacknowledged data briefly shows the retransmit timer instead.
     cluster.wait("keepalive timers on all connections", || {
         let accepted = timers(|local, _| peers.contains(&local));
         let dialed = timers(|_, remote| peers.contains(&remote));

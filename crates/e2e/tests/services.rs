@@ -1,5 +1,4 @@
-//! Services that etcdctl does not call: locks, elections, health, downgrade; and metrics that move
-//! with rarer work.
+//! Lock, election, health and downgrade RPCs, and metrics for infrequent operations.
 
 use bytes::Bytes;
 use kvorum_e2e::grpc::{Connection, Failure, Stream, block_on};
@@ -34,7 +33,7 @@ on_each_server!(
 const LEASES: [i64; 2] = [7, 8];
 
 async fn connect(server: &Server) -> Connection {
-    let connection = Connection::open(server.port()).await.expect("connects");
+    let connection = Connection::open(server.port()).await.expect("the server accepts connections");
     for id in LEASES {
         let grant = LeaseGrantRequest { ttl: 100, id };
         call::<LeaseGrantResponse>(&connection, "etcdserverpb.Lease/LeaseGrant", &grant).await;
@@ -47,12 +46,12 @@ async fn call<A: Message + Default>(
     method: &str,
     request: &impl Message,
 ) -> A {
-    let answer = connection.call(method, request).await;
-    answer.unwrap_or_else(|failure| panic!("{method}: {failure:?}"))
+    let response = connection.call(method, request).await;
+    response.unwrap_or_else(|failure| panic!("{method}: {failure:?}"))
 }
 
 async fn next<A: Message + Default>(stream: &mut Stream) -> A {
-    let message = stream.next().await.expect("the stream goes on");
+    let message = stream.next().await.expect("no stream error");
     message.expect("the stream has not ended")
 }
 
@@ -76,7 +75,7 @@ fn a_lock_is_handed_on_when_it_is_given_back(subject: Subject) {
             .open_stream("v3lockpb.Lock/Lock", &second)
             .await
             .expect("a call");
-        waiting.finish().expect("a whole request");
+        waiting.finish().expect("the request is sent");
         let unlock = UnlockRequest { key: held.key };
         call::<UnlockResponse>(&connection, "v3lockpb.Lock/Unlock", &unlock).await;
         let handed_on: LockResponse = next(&mut waiting).await;
@@ -90,17 +89,17 @@ fn an_election_has_one_leader_at_a_time(subject: Subject) {
     };
     block_on(async {
         let connection = connect(&server).await;
-        let ask = LeaderRequest {
+        let leader_request = LeaderRequest {
             name: "election".into(),
         };
-        let nobody = connection
-            .call::<LeaderResponse>("v3electionpb.Election/Leader", &ask)
+        let no_leader = connection
+            .call::<LeaderResponse>("v3electionpb.Election/Leader", &leader_request)
             .await;
         let failure = Failure::Status {
             code: 2,
             message: "election: no leader".to_owned(),
         };
-        assert_eq!(nobody, Err(failure));
+        assert_eq!(no_leader, Err(failure));
         let [first, second] = LEASES.map(|lease| CampaignRequest {
             name: "election".into(),
             lease,
@@ -111,17 +110,17 @@ fn an_election_has_one_leader_at_a_time(subject: Subject) {
         let leader = won.leader.expect("the key of the leader");
         assert_eq!(leader.key, key_of("election", first.lease));
         let mut observer = connection
-            .open_stream("v3electionpb.Election/Observe", &ask)
+            .open_stream("v3electionpb.Election/Observe", &leader_request)
             .await
             .expect("a call");
-        observer.finish().expect("a whole request");
-        let value = |seen: LeaderResponse| seen.kv.expect("a leader").value;
+        observer.finish().expect("the request is sent");
+        let value = |observed: LeaderResponse| observed.kv.expect("a leader").value;
         assert_eq!(value(next(&mut observer).await), "value of 7");
         let mut rival = connection
             .open_stream("v3electionpb.Election/Campaign", &second)
             .await
             .expect("a call");
-        rival.finish().expect("a whole request");
+        rival.finish().expect("the request is sent");
         let proclaim = ProclaimRequest {
             leader: Some(leader.clone()),
             value: "news".into(),
@@ -138,8 +137,8 @@ fn an_election_has_one_leader_at_a_time(subject: Subject) {
             key_of("election", second.lease)
         );
         assert_eq!(value(next(&mut observer).await), "value of 8");
-        let seen: LeaderResponse = call(&connection, "v3electionpb.Election/Leader", &ask).await;
-        assert_eq!(value(seen), "value of 8");
+        let observed: LeaderResponse = call(&connection, "v3electionpb.Election/Leader", &leader_request).await;
+        assert_eq!(value(observed), "value of 8");
     });
 }
 
@@ -149,7 +148,7 @@ fn health_is_listed_and_watched(subject: Subject) {
     };
     // 1 is SERVING, 3 is SERVICE_UNKNOWN.
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("connects");
+        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
         let nothing = HealthCheckRequest::default();
         let list: HealthListResponse =
             call(&connection, "grpc.health.v1.Health/List", &nothing).await;
@@ -162,9 +161,9 @@ fn health_is_listed_and_watched(subject: Subject) {
                 .open_stream("grpc.health.v1.Health/Watch", &request)
                 .await
                 .expect("a call");
-            watch.finish().expect("a whole request");
-            let seen: HealthCheckResponse = next(&mut watch).await;
-            assert_eq!(seen.status, status, "{service:?}");
+            watch.finish().expect("the request is sent");
+            let observed: HealthCheckResponse = next(&mut watch).await;
+            assert_eq!(observed.status, status, "{service:?}");
         }
     });
 }
@@ -173,9 +172,9 @@ fn a_downgrade_is_checked_switched_on_and_off(subject: Subject) {
     let Some(server) = Server::start(subject, &[]) else {
         return;
     };
-    // Official etcd serves a little before it has settled the version of the cluster.
+    // Official etcd starts serving before the cluster version is set.
     server.wait("cluster version", || {
-        let page = get(server.port(), "/version").expect("a page");
+        let page = get(server.port(), "/version").expect("an HTTP response");
         let is_settled = page.body.contains("\"etcdcluster\":\"3.7.0\"");
         is_settled.then_some(())
     });
@@ -184,27 +183,27 @@ fn a_downgrade_is_checked_switched_on_and_off(subject: Subject) {
         other => panic!("{other:?}"),
     };
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("connects");
-        let ask = async |action: DowngradeAction, version: &str| {
+        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+        let downgrade = async |action: DowngradeAction, version: &str| {
             let request = DowngradeRequest {
                 action: action as i32,
                 version: version.to_owned(),
             };
-            let answer = connection
+            let response = connection
                 .call::<DowngradeResponse>("etcdserverpb.Maintenance/Downgrade", &request)
                 .await;
-            answer.map(|answer| answer.version).map_err(text)
+            response.map(|response| response.version).map_err(text)
         };
         let cluster = Ok("3.7".to_owned());
-        assert_eq!(ask(DowngradeAction::Validate, "3.6").await, cluster);
-        let refused = ask(DowngradeAction::Validate, "3.5").await;
+        assert_eq!(downgrade(DowngradeAction::Validate, "3.6").await, cluster);
+        let refused = downgrade(DowngradeAction::Validate, "3.5").await;
         assert_eq!(
             refused,
             Err("3 etcdserver: invalid downgrade target version".to_owned())
         );
-        assert_eq!(ask(DowngradeAction::Enable, "3.6").await, cluster);
+        assert_eq!(downgrade(DowngradeAction::Enable, "3.6").await, cluster);
         // The leader may have lowered the version in the meantime.
-        let canceled = ask(DowngradeAction::Cancel, "").await;
+        let canceled = downgrade(DowngradeAction::Cancel, "").await;
         assert!(
             matches!(canceled.as_deref(), Ok("3.7" | "3.6")),
             "{canceled:?}"
@@ -212,7 +211,7 @@ fn a_downgrade_is_checked_switched_on_and_off(subject: Subject) {
     });
 }
 
-/// What grows by the work below, labels left out.
+/// Metrics that the test must increase, summed over labels.
 const GROWS: [&str; 13] = [
     "etcd_debugging_lease_ttl_total_count",
     "etcd_debugging_mvcc_db_compaction_keys_total",
@@ -229,7 +228,7 @@ const GROWS: [&str; 13] = [
     "etcd_server_range_duration_seconds_count",
 ];
 
-/// What grows only when something goes wrong, and is there all the same.
+/// Metrics that must be exported even though the test does not increase them.
 const THERE: [&str; 7] = [
     "etcd_debugging_mvcc_pending_events_total",
     "etcd_server_health_failures",
@@ -258,7 +257,7 @@ fn rarer_work_is_measured(subject: Subject) {
             .open_stream("etcdserverpb.Watch/Watch", &request)
             .await
             .expect("a call");
-        // What is put before it watches is no event.
+        // Puts before the watcher exists would produce no events.
         let created: WatchResponse = next(&mut watch).await;
         assert!(created.created);
         for _ in 0..2 {
@@ -284,25 +283,25 @@ fn rarer_work_is_measured(subject: Subject) {
         call::<HashKvResponse>(&connection, &maintenance("HashKV"), &newest).await;
         let all = DefragmentRequest {};
         call::<DefragmentResponse>(&connection, &maintenance("Defragment"), &all).await;
-        // Two events in one message or two, then a bookmark.
+        // Two events, in one or two messages, then a progress notification.
         let mut events = 0;
         loop {
-            let seen: WatchResponse = next(&mut watch).await;
-            events += seen.events.len();
-            if events == 2 && seen.events.is_empty() {
+            let observed: WatchResponse = next(&mut watch).await;
+            events += observed.events.len();
+            if events == 2 && observed.events.is_empty() {
                 break;
             }
         }
     });
     let sum = |name: &str| -> Option<f64> {
-        let now = samples(&get(server.port(), "/metrics").expect("a page").body);
-        let of_name = |sample: &&String| sample.split('{').next() == Some(name);
+        let now = samples(&get(server.port(), "/metrics").expect("an HTTP response").body);
+        let has_name = |sample: &&String| sample.split('{').next() == Some(name);
         now.keys()
-            .filter(of_name)
+            .filter(has_name)
             .map(|sample| now[sample])
             .reduce(|a, b| a + b)
     };
-    // What is measured is counted behind its answer.
+    // Metrics are updated after the response is sent.
     for name in GROWS {
         server.wait(name, || (sum(name) > Some(0.0)).then_some(()));
     }

@@ -1,5 +1,4 @@
-//! Settings as people, templates and tools write them: what a server makes of a configuration file, of variables, of
-//! paths that are no text, and of the system's limit on the size of files.
+//! Configuration edge cases: YAML syntax, non-UTF-8 paths and the file size limit.
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -16,7 +15,6 @@ use kvorum_proto::etcdserverpb::{PutRequest, PutResponse};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::{Value, json};
 
-/// Ends a test that hangs.
 const LIMIT: Duration = Duration::from_secs(120);
 
 on_each_server!(
@@ -24,7 +22,7 @@ on_each_server!(
     a_path_may_hold_any_bytes,
 );
 
-/// Lines of a configuration file, the field of the start line that shows the setting, and its value.
+/// Each case has the YAML text, a field of the startup log line, and its expected value.
 fn lines_of_files() -> Vec<(&'static str, &'static str, Value)> {
     let snapshot_count = |text, number| (text, "snapshot-count", json!(number));
     let pre_vote = |text, value| (text, "pre-vote", json!(value));
@@ -66,7 +64,7 @@ fn lines_of_files() -> Vec<(&'static str, &'static str, Value)> {
     ]
 }
 
-/// Starts a member whose cluster does not know it, so that it ends behind the line that shows its settings.
+/// The member is missing from `initial-cluster`, so it exits right after logging its settings.
 fn start_on_file(subject: Subject, text: &str) -> Option<Outcome> {
     let binary = subject.etcd()?;
     let folder = new_folder();
@@ -106,21 +104,20 @@ fn a_path_may_hold_any_bytes(subject: Subject) {
         return;
     };
     let folder = server.data_directory();
-    let folder = folder.parent().expect("a folder");
+    let folder = folder.parent().expect("a directory");
     let mut command = server.command(server.port());
-    // The last one of a flag's values counts.
+    // The last occurrence of a flag wins.
     let mut process = Process::spawn(command.arg("--data-dir").arg(name));
     let ready = process.wait_for(subject.ready_line(), 0, LIMIT);
     assert!(ready.is_some(), "{}", process.lines().join("\n"));
     process.kill();
     let names: Vec<OsString> = fs::read_dir(folder)
-        .expect("the folder of the test")
+        .expect("the directory exists")
         .map(|entry| entry.expect("an entry").file_name())
         .collect();
     assert_eq!(names, [name]);
 }
 
-/// What a server says that ends at once.
 fn last_words(command: &mut Command) -> String {
     let outcome = run(command, "", LIMIT);
     assert_eq!(outcome.code, Some(1), "{outcome:?}");
@@ -135,7 +132,7 @@ fn start_errors_tell_their_cause_once() {
         return;
     };
     let folder = server.data_directory();
-    let folder = folder.parent().expect("a folder");
+    let folder = folder.parent().expect("a directory");
     fs::write(folder.join("file"), "").expect("a file");
     for flags in [
         ["--data-dir", "file"],
@@ -156,7 +153,7 @@ fn a_limit_on_the_size_of_files_is_named_at_the_start() {
     let mut limited = Command::new("sh");
     limited
         .env_clear()
-        .current_dir(command.get_current_dir().expect("a folder"));
+        .current_dir(command.get_current_dir().expect("a directory"));
     limited
         .args(["-c", "ulimit -f 8; exec \"$@\"", "sh"])
         .arg(command.get_program());
@@ -183,14 +180,14 @@ fn a_limit_on_the_size_of_files_is_named_by_a_running_member() {
     };
     prlimit(pid, Resource::Fsize, limit).expect("a lower limit");
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("connects");
+        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
         let put = PutRequest {
             key: "k".into(),
             value: vec![0; 10_000].into(),
             ..PutRequest::default()
         };
-        let answer = connection.call("etcdserverpb.KV/Put", &put).await;
-        answer.map(|_: PutResponse| ()).expect_err("no put");
+        let response = connection.call("etcdserverpb.KV/Put", &put).await;
+        response.map(|_: PutResponse| ()).expect_err("the put exceeds the file size limit");
     });
     let (status, _) = server.wait_exit();
     assert_eq!(status.code(), Some(1), "{status}");

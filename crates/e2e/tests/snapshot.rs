@@ -1,5 +1,5 @@
-//! `Maintenance.Snapshot`: the official tools save it, check it and restore it, official servers
-//! serve what was restored, and clients that read slowly or not at all cost little.
+//! `Maintenance.Snapshot`: official tools can save, verify and restore our snapshots, and stalled clients use
+//! little memory.
 
 use std::fs;
 use std::path::Path;
@@ -30,9 +30,9 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 const LIMIT: Duration = Duration::from_secs(120);
-/// Leases and their lifetimes in seconds. 3.5 does not load one with a negative id, the last here.
+/// Lease IDs and TTLs in seconds. etcd 3.5 cannot load the last one, whose ID is negative.
 const LEASES: [(i64, i64); 3] = [(7, 600), (0x1234_5678_9abc, 100_000), (-3, 9_000)];
-/// Length of all pieces of a file but the last, in bytes.
+/// Size of every chunk except the last.
 const BLOB_BYTES: usize = 32_768;
 /// Length of the hash at the end of a saved file, in bytes.
 const HASH_BYTES: usize = 32;
@@ -52,20 +52,20 @@ fn tools_and_server_of_3_7_take_it() {
     check_release("etcd-3.7.1", Subject::Official371);
 }
 
-/// Saves while a writer runs, restores, and compares what an official server makes of it with what
-/// ours says of that revision.
-fn check_release(folder: &str, taker: Subject) {
-    let (Some(etcdctl), Some(etcdutl)) = (peer(folder, "etcdctl"), peer(folder, "etcdutl")) else {
+/// Saves a snapshot during writes, restores it on an official server, and compares both servers at that
+/// revision.
+fn check_release(release: &str, official: Subject) {
+    let (Some(etcdctl), Some(etcdutl)) = (peer(release, "etcdctl"), peer(release, "etcdutl")) else {
         return;
     };
     let Some(ours) = Server::start(Subject::Kvorum, &[]) else {
         return;
     };
-    let leases = match taker {
+    let leases = match official {
         Subject::Official351 => &LEASES[..2],
         _ => &LEASES,
     };
-    block_on(fill(ours.port(), leases)).expect("the server takes the content");
+    block_on(fill(ours.port(), leases)).expect("the test data is written");
     let saved = ours.data_directory().with_file_name("saved");
     let (before, after) = while_writing(ours.port(), || {
         let mut save = Command::new(&etcdctl);
@@ -86,20 +86,20 @@ fn check_release(folder: &str, taker: Subject) {
     assert_eq!(status["hash"], content_hash(image));
 
     let expected = block_on(state_at(ours.port(), revision)).expect("our state");
-    // 3.5 counts the pairs of all buckets, 3.7 the keys that are there.
-    let total_key = match taker {
+    // 3.5 counts the pairs in all buckets; 3.7 counts live keys.
+    let total_key = match official {
         Subject::Official351 => content(image).iter().map(|(_, pairs)| pairs.len()).sum(),
         _ => expected.pairs.len(),
     };
     assert_eq!(status["totalKey"], total_key);
 
-    let mut restored = Server::prepare(taker, &[]).expect("its tools are there");
+    let mut restored = Server::prepare(official, &[]).expect("the release is installed");
     let mut restore = Command::new(&etcdutl);
     restore.args(["snapshot", "restore", "--data-dir"]);
     output(restore.arg(restored.data_directory()).arg(&saved));
     restored.launch();
     restored.wait_ready();
-    let found = block_on(state_at(restored.port(), revision)).expect("its state");
+    let found = block_on(state_at(restored.port(), revision)).expect("the restored state");
     assert_eq!(found, expected);
     let next = block_on(async {
         let connection = Connection::open(restored.port()).await?;
@@ -108,13 +108,12 @@ fn check_release(folder: &str, taker: Subject) {
     assert_eq!(next, Ok(revision + 1));
 }
 
-/// What a server says of its state at a revision.
 #[derive(Debug, PartialEq)]
 struct State {
     hash: u32,
     compacted: i64,
     pairs: Vec<KeyValue>,
-    /// Id, granted lifetime and keys.
+    /// ID, granted TTL and keys.
     leases: Vec<(i64, i64, Vec<Bytes>)>,
     alarms: usize,
 }
@@ -160,7 +159,7 @@ async fn state_at(port: u16, revision: i64) -> Result<State, Failure> {
     })
 }
 
-/// Changes of all kinds, values of many pages, leases with keys, a compaction in between.
+/// Includes multi-page values, leased keys, deletes and a compaction.
 async fn fill(port: u16, leases: &[(i64, i64)]) -> Result<(), Failure> {
     let server = Connection::open(port).await?;
     for &(id, ttl) in leases {
@@ -168,7 +167,7 @@ async fn fill(port: u16, leases: &[(i64, i64)]) -> Result<(), Failure> {
         let _: LeaseGrantResponse = server.call("etcdserverpb.Lease/LeaseGrant", &grant).await?;
     }
     for round in 0..20_usize {
-        let put_of = |number: usize| {
+        let numbered_put = |number: usize| {
             let lease = leases.get(number % 7).map_or(0, |(id, _)| *id);
             Request::RequestPut(PutRequest {
                 key: format!("key/{:05}", round * 61 + number).into(),
@@ -178,7 +177,7 @@ async fn fill(port: u16, leases: &[(i64, i64)]) -> Result<(), Failure> {
             })
         };
         let operation = |number| RequestOp {
-            request: Some(put_of(number)),
+            request: Some(numbered_put(number)),
         };
         let txn = TxnRequest {
             success: (0..100).map(operation).collect(),
@@ -193,7 +192,7 @@ async fn fill(port: u16, leases: &[(i64, i64)]) -> Result<(), Failure> {
         let _: DeleteRangeResponse = server.call("etcdserverpb.KV/DeleteRange", &delete).await?;
         let revision = put(&server, "long", 100_000).await?;
         if round == 10 {
-            // At a put: tombstones exactly at a compaction are hashed differently by releases.
+            // Compact at a put: releases disagree on how to hash tombstones at the compaction revision.
             let compact = CompactionRequest {
                 revision,
                 physical: false,
@@ -215,7 +214,7 @@ async fn put(connection: &Connection, key: &str, length: usize) -> Result<i64, F
     Ok(response.header.unwrap_or_default().revision)
 }
 
-/// Does something while another thread writes; returns a revision written before and the last one.
+/// Returns a revision written before `action` and one written after it.
 fn while_writing(port: u16, action: impl FnOnce()) -> (i64, i64) {
     let stop = AtomicBool::new(false);
     let (started, first) = mpsc::channel();
@@ -225,9 +224,9 @@ fn while_writing(port: u16, action: impl FnOnce()) -> (i64, i64) {
                 let connection = Connection::open(port).await?;
                 started
                     .send(put(&connection, "written", 100).await?)
-                    .expect("somebody waits for it");
+                    .expect("the receiver is alive");
                 loop {
-                    // One more after the end, so that the last is behind what was saved.
+                    // Write once more after the stop, so that the last revision is newer than the snapshot.
                     let last = stop.load(Ordering::Acquire);
                     let revision = put(&connection, "written", 100).await?;
                     if last {
@@ -236,11 +235,11 @@ fn while_writing(port: u16, action: impl FnOnce()) -> (i64, i64) {
                 }
             })
         });
-        let before = first.recv().expect("the writer writes");
+        let before = first.recv().expect("the first put succeeds");
         action();
         stop.store(true, Ordering::Release);
         let after = writer.join().expect("the writer does not panic");
-        (before, after.expect("all is written"))
+        (before, after.expect("all puts succeed"))
     })
 }
 
@@ -261,11 +260,11 @@ type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 fn content(image: &[u8]) -> Vec<(Vec<u8>, Pairs)> {
     let reader = Reader::open(image).expect("a database");
     let mut content = Vec::new();
-    let mut buckets = reader.buckets().expect("readable");
-    while let Some(bucket) = buckets.next().expect("readable") {
+    let mut buckets = reader.buckets().expect("a readable database");
+    while let Some(bucket) = buckets.next().expect("a readable database") {
         let mut found = Pairs::new();
-        let mut pairs = reader.pairs(&bucket).expect("readable");
-        while let Some((key, value)) = pairs.next().expect("readable") {
+        let mut pairs = reader.pairs(&bucket).expect("a readable database");
+        while let Some((key, value)) = pairs.next().expect("a readable database") {
             found.push((key.to_vec(), value.to_vec()));
         }
         content.push((bucket.name().to_vec(), found));
@@ -290,7 +289,6 @@ async fn start_snapshot(connection: &Connection) -> Result<Stream, Failure> {
     Ok(stream)
 }
 
-/// The messages of a whole snapshot.
 async fn snapshot(connection: &Connection) -> Result<Vec<SnapshotResponse>, Failure> {
     let mut stream = start_snapshot(connection).await?;
     let mut messages = Vec::new();
@@ -300,7 +298,7 @@ async fn snapshot(connection: &Connection) -> Result<Vec<SnapshotResponse>, Fail
     Ok(messages)
 }
 
-/// The file in the messages, checked by its hash.
+/// Concatenates the chunks and checks the trailing SHA-256.
 fn image(messages: &[SnapshotResponse]) -> Vec<u8> {
     let (last, blobs) = messages.split_last().expect("messages");
     let image: Vec<u8> = blobs
@@ -316,7 +314,7 @@ fn a_file_comes_in_blobs_and_then_its_hash(subject: Subject) {
         return;
     };
     server.wait_storage_version();
-    block_on(fill(server.port(), &LEASES)).expect("the server takes the content");
+    block_on(fill(server.port(), &LEASES)).expect("the test data is written");
     let messages = block_on(async {
         let connection = Connection::open(server.port()).await?;
         snapshot(&connection).await
@@ -334,8 +332,8 @@ fn a_file_comes_in_blobs_and_then_its_hash(subject: Subject) {
     }
     assert_eq!((hash.header, hash.remaining_bytes), (None, 0));
     if subject == Subject::Kvorum {
-        // Official etcd counts some time after the answer.
-        let page = get(server.port(), "/metrics").expect("a page");
+        // Official etcd updates this metric some time after the response.
+        let page = get(server.port(), "/metrics").expect("an HTTP response");
         let sent = "etcd_disk_backend_snapshot_duration_seconds_count";
         assert_eq!(samples(&page.body).get(sent), Some(&1.0));
     }
@@ -362,20 +360,19 @@ fn a_call_without_a_request_is_refused(subject: Subject) {
     );
 }
 
-/// The same requests, and then the same file: bucket by bucket, but for what a start decides.
+/// After identical requests, the buckets match except for startup-dependent fields.
 #[test]
 fn the_file_has_what_an_official_one_has() {
     let Some(official) = Server::start(Subject::Official371, &[]) else {
         return;
     };
     official.wait_storage_version();
-    let ours = Server::start(Subject::Kvorum, &[]).expect("ours is always there");
+    let ours = Server::start(Subject::Kvorum, &[]).expect("Kvorum is built");
     let [expected, found] = [&official, &ours].map(|server| {
         let messages = block_on(async {
             fill(server.port(), &LEASES).await?;
             let connection = Connection::open(server.port()).await?;
-            // Official members remove what is compacted in the background; a second compaction
-            // returns when the removal is done.
+            // Official members compact in the background. A physical compaction waits for that.
             let compact = CompactionRequest {
                 revision: 35,
                 physical: true,
@@ -394,7 +391,7 @@ fn the_file_has_what_an_official_one_has() {
     assert_eq!(found.len(), expected.len());
 }
 
-/// Without the position in the log, which holds what a start proposed, and without the port.
+/// Removes the raft index and term, which depend on startup proposals, and masks the port.
 fn comparable(mut content: Vec<(Vec<u8>, Pairs)>, port: u16) -> Vec<(Vec<u8>, Pairs)> {
     for (bucket, pairs) in &mut content {
         if bucket == schema::META {
@@ -413,7 +410,7 @@ fn comparable(mut content: Vec<(Vec<u8>, Pairs)>, port: u16) -> Vec<(Vec<u8>, Pa
 
 #[test]
 fn callers_that_go_away_leave_nothing_behind() {
-    // More than may be sent at the same time.
+    // More than the limit on concurrent snapshots.
     const CALLS: usize = 40;
     let Some(server) = Server::start(Subject::Kvorum, &[]) else {
         return;
@@ -425,7 +422,7 @@ fn callers_that_go_away_leave_nothing_behind() {
             let mut stream = start_snapshot(&connection).await?;
             for _ in 0..call % 3 {
                 let message: Option<SnapshotResponse> = stream.next().await?;
-                assert!(message.is_some(), "the file is longer");
+                assert!(message.is_some(), "the snapshot ended early");
             }
             if call % 2 == 0 {
                 stream.reset();
@@ -433,13 +430,13 @@ fn callers_that_go_away_leave_nothing_behind() {
             drop(stream);
             put(&connection, "k", 10).await?;
         }
-        // The whole connection goes away.
+        // Also cancel by closing the connection.
         let other = Connection::open(server.port()).await?;
         let _: Option<SnapshotResponse> = start_snapshot(&other).await?.next().await?;
         drop(other);
         snapshot(&connection).await
     });
-    image(&messages.expect("a snapshot after all that"));
+    image(&messages.expect("a snapshot after the cancellations"));
 }
 
 #[test]
@@ -447,8 +444,8 @@ fn clients_that_do_not_read_cost_little_memory() {
     const VALUES: usize = 64;
     const VALUE_BYTES: usize = 1_000_000;
     const DEAF: usize = 15;
-    /// A third of a file for each. The values, mapped once for all, are 64 MB of it, and each stream has a few values of
-    /// a megabyte on its way.
+    /// A third of a snapshot per stream. This covers 64 MB of shared mapped values and a few 1 MB values in
+    /// flight per stream.
     const GROWTH_BYTES_MAX: u64 = 320_000_000;
     let Some(server) = Server::start(Subject::Kvorum, &[]) else {
         return;
@@ -459,12 +456,12 @@ fn clients_that_do_not_read_cost_little_memory() {
             put(&connection, &format!("large/{number}"), VALUE_BYTES).await?;
         }
         let before = peak_bytes(server.pid());
-        let deaf = Connection::open(server.port()).await?;
+        let stalled = Connection::open(server.port()).await?;
         let mut streams = Vec::new();
         for _ in 0..DEAF {
-            streams.push(start_snapshot(&deaf).await?);
+            streams.push(start_snapshot(&stalled).await?);
         }
-        // One who reads gets all of it beside them, while a writer goes on.
+        // Other snapshots and writes still succeed.
         let messages = snapshot(&connection).await?;
         put(&connection, "small", 1).await?;
         let growth = peak_bytes(server.pid()) - before;
@@ -482,13 +479,12 @@ fn clients_that_do_not_read_cost_little_memory() {
     assert!(image.len() > VALUES * VALUE_BYTES);
 }
 
-/// The most memory that a process ever had, in bytes.
 fn peak_bytes(pid: u32) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("the process is running");
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     let kilobytes = line.and_then(|line| line.trim().strip_suffix(" kB"));
     let kilobytes: u64 = kilobytes
         .and_then(|number| number.trim().parse().ok())
-        .expect("the kernel tells it");
+        .expect("a VmHWM line");
     kilobytes * 1024
 }

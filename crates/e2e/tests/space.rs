@@ -1,4 +1,4 @@
-//! A small quota: puts until it is used up, and the way back that operators take.
+//! Running out of quota or disk space, and recovering.
 
 use std::process::Command;
 use std::time::Duration;
@@ -16,11 +16,11 @@ use kvorum_proto::etcdserverpb::{
     alarm_request::AlarmAction,
 };
 
-/// 13 pages of 4 KiB: what test suites of etcd use.
+/// 13 pages of 4 KiB, as in etcd's own tests.
 const QUOTA: &str = "--quota-backend-bytes=53248";
-/// Puts of 4 KiB that go into 13 pages, with all that official test suites allow for.
+/// etcd's tests expect the quota error within this many 4 KiB puts.
 const PUTS_MAX: u32 = 14;
-/// Official etcd counts pages when it commits them, which is ten times a second.
+/// Official etcd updates its size only on commit, ten times per second.
 const PUTS_MAX_OFFICIAL: u32 = 10_000;
 
 on_each_server!(a_full_store_refuses_puts_and_comes_back);
@@ -29,7 +29,6 @@ async fn put(connection: &Connection, size: usize) -> Result<i64, Failure> {
     connection.put_bytes("k", size).await
 }
 
-/// Members that have the NOSPACE alarm.
 async fn alarms(connection: &Connection) -> Vec<u64> {
     // 0 is NONE, which asks for all kinds, and member 0 for all members.
     let response = alarm(connection, AlarmAction::Get, 0, 0).await;
@@ -57,7 +56,6 @@ async fn alarm(
     response.expect("alarms")
 }
 
-/// What an operator does for room: the history before `revision` goes, and its space is given back.
 async fn compact_and_defragment(connection: &Connection, revision: i64) {
     let compact = CompactionRequest {
         revision,
@@ -85,10 +83,10 @@ fn a_full_store_refuses_puts_and_comes_back(subject: Subject) {
         return;
     };
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("connects");
+        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
         put(&connection, 100)
             .await
-            .expect("a fresh member has room");
+            .expect("the first put fits the quota");
         let mut revision = 0;
         let mut refused = None;
         let puts = if subject == Subject::Kvorum {
@@ -110,7 +108,7 @@ fn a_full_store_refuses_puts_and_comes_back(subject: Subject) {
         let raised = alarms(&connection).await;
         assert_eq!(raised.len(), 1);
 
-        // Small puts and leases are refused too; reads and deletes go on.
+        // Small puts and lease grants fail too; reads and deletes still work.
         assert_eq!(put(&connection, 1).await, Err(full.clone()));
         let grant = LeaseGrantRequest { ttl: 100, id: 0 };
         let granted = connection
@@ -135,7 +133,7 @@ fn a_full_store_refuses_puts_and_comes_back(subject: Subject) {
             "{:?}",
             status.errors
         );
-        let health = get(server.port(), "/health").expect("a page");
+        let health = get(server.port(), "/health").expect("an HTTP response");
         assert_eq!(
             (health.status, health.body.trim()),
             (503, r#"{"health":"false","reason":"ALARM NOSPACE"}"#)
@@ -150,18 +148,17 @@ fn a_full_store_refuses_puts_and_comes_back(subject: Subject) {
             .expect("delete");
         assert_eq!(deleted.deleted, 1);
 
-        // Compact, defragment, disarm.
         let revision = deleted.header.expect("header").revision;
         compact_and_defragment(&connection, revision).await;
         // 1 is NOSPACE.
         alarm(&connection, AlarmAction::Deactivate, raised[0], 1).await;
         assert_eq!(alarms(&connection).await, Vec::<u64>::new());
-        put(&connection, 4096).await.expect("there is room again");
-        assert_eq!(get(server.port(), "/health").expect("a page").status, 200);
+        put(&connection, 4096).await.expect("puts succeed after space is freed");
+        assert_eq!(get(server.port(), "/health").expect("an HTTP response").status, 200);
     });
 }
 
-/// A disk that holds some files of the log, a reserve, and little else.
+/// Fits a few WAL files, the reserve, and little else.
 const DISK_BYTES: u32 = 640 << 20;
 
 #[test]
@@ -169,7 +166,7 @@ fn a_full_disk_refuses_writes_and_comes_back() {
     let allowed = Command::new("unshare").args(["--mount", "true"]).status();
     if !allowed.is_ok_and(|it| it.success()) {
         return skip(
-            "a_full_disk_refuses_writes_and_comes_back",
+            "full_disk_blocks_writes_until_space_is_reclaimed",
             "needs a mount namespace",
         );
     }
@@ -194,33 +191,33 @@ fn a_full_disk_refuses_writes_and_comes_back() {
     block_on(async {
         let connection = Connection::open(cluster.client_port(0))
             .await
-            .expect("connects");
+            .expect("the server accepts connections");
         let mut last = 0;
         let refused = loop {
             match put(&connection, 1 << 20).await {
                 Ok(revision) => last = revision,
                 Err(failure) => break failure,
             }
-            assert!(last < 1000, "the disk is never full");
+            assert!(last < 1000, "the disk never filled up");
         };
         assert_eq!(refused, full);
         assert!(last > 20, "refused after {last} revisions");
         let metric = |name: &str| {
-            let page = get(cluster.client_port(0), "/metrics").expect("a page");
+            let page = get(cluster.client_port(0), "/metrics").expect("an HTTP response");
             samples(&page.body)[name]
         };
         assert_eq!(metric("kvorum_disk_reserve_bytes"), 0.0);
 
-        // What frees space goes on: the newest version is kept, all others go, from the files too.
+        // Compaction still works, and frees disk space.
         compact_and_defragment(&connection, last).await;
-        // Files are removed beside what clients do, and only the page of metrics tells when the room is there again.
+        // Files are deleted in the background, so poll until the reserve is restored.
         while metric("kvorum_disk_reserve_bytes") == 0.0 {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        // The member takes its alarm back.
+        // Poll until the member clears its own alarm.
         while !alarms(&connection).await.is_empty() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        put(&connection, 4096).await.expect("there is room again");
+        put(&connection, 4096).await.expect("puts succeed after space is freed");
     });
 }

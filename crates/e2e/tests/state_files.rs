@@ -1,4 +1,4 @@
-//! The files of our state: what the metrics say of them, and what becomes of damage in them.
+//! Checkpoint files: their metrics, and the handling of corruption.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt as _;
@@ -15,7 +15,7 @@ use kvorum_storage::checkpoint::{Listed, Manifest};
 
 const LIMIT: Duration = Duration::from_secs(120);
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
-/// Checkpoints and rounds of the scrub come as fast as they can.
+/// Very frequent checkpoints and scrub passes.
 const FLAGS: [&str; 3] = [
     "--snapshot-count=20",
     "--experimental-kvorum-checkpoint-pause=10ms",
@@ -23,7 +23,7 @@ const FLAGS: [&str; 3] = [
 ];
 
 fn fill(server: &Server, keys: u32) {
-    block_on(put(server.port(), keys)).expect("it is put");
+    block_on(put(server.port(), keys)).expect("the puts succeed");
 }
 
 async fn put(port: u16, keys: u32) -> Result<(), Failure> {
@@ -34,67 +34,67 @@ async fn put(port: u16, keys: u32) -> Result<(), Failure> {
             value: vec![b'v'; 1000].into(),
             ..PutRequest::default()
         };
-        let answer = connection.call("etcdserverpb.KV/Put", &request).await;
-        let _: PutResponse = answer?;
+        let response = connection.call("etcdserverpb.KV/Put", &request).await;
+        let _: PutResponse = response?;
     }
     Ok(())
 }
 
 fn metric(server: &Server, name: &str) -> f64 {
-    let page = get(server.port(), "/metrics").expect("a page");
+    let page = get(server.port(), "/metrics").expect("an HTTP response");
     samples(&page.body)[name]
 }
 
-fn wait(what: &str, mut is_so: impl FnMut() -> bool) {
+fn wait(what: &str, mut condition: impl FnMut() -> bool) {
     let started = Instant::now();
-    while !is_so() {
+    while !condition() {
         assert!(started.elapsed() < LIMIT, "no {what} in {LIMIT:?}");
         std::thread::sleep(LOOK_AGAIN);
     }
 }
 
-/// A server with checkpoints, of which the scrub has read all files.
+/// Waits for a checkpoint and for a full scrub pass over it.
 fn start() -> Server {
-    let server = Server::start(Subject::Kvorum, &FLAGS).expect("ours is always there");
+    let server = Server::start(Subject::Kvorum, &FLAGS).expect("Kvorum is built");
     fill(&server, 100);
     wait("checkpoint", || metric(&server, "kvorum_segments") > 0.0);
     let rounds = metric(&server, "kvorum_scrub_rounds_total");
-    wait("round of the scrub", || {
+    wait("scrub pass", || {
         metric(&server, "kvorum_scrub_rounds_total") > rounds + 1.0
     });
     server
 }
 
-/// The files of the state with this end of the name, by name.
-fn files(server: &Server, end: &str) -> Vec<PathBuf> {
+/// Sorted by name.
+fn files(server: &Server, suffix: &str) -> Vec<PathBuf> {
     let state = server.data_directory().join("member/state");
     let entries = fs::read_dir(state).expect("the state can be listed");
     let paths = entries.map(|entry| entry.expect("the state can be listed").path());
     let mut files: Vec<PathBuf> = paths
-        .filter(|path| path.to_string_lossy().ends_with(end))
+        .filter(|path| path.to_string_lossy().ends_with(suffix))
         .collect();
     files.sort();
     files
 }
 
-/// The segments that the manifest lists: any other one is on its way in or out.
+/// Any other segment files are being created or deleted.
 fn segments(server: &Server) -> Vec<PathBuf> {
     let manifest = files(server, "manifest").remove(0);
     let bytes = fs::read(&manifest).expect("a manifest").into();
-    let listed = Manifest::decode(&bytes).expect("a sound manifest").segments;
+    let listed = Manifest::decode(&bytes).expect("a valid manifest").segments;
     let path = |it: &Listed| manifest.with_file_name(it.id.file_name());
     listed.iter().map(path).collect()
 }
 
-/// Spoils a byte. False when the file is gone.
-fn flip(path: &Path, at: usize) -> bool {
+/// Returns `false` if the file no longer exists.
+fn flip(path: &Path, offset: usize) -> bool {
     let Ok(file) = OpenOptions::new().read(true).write(true).open(path) else {
         return false;
     };
     let mut byte = [0];
-    file.read_exact_at(&mut byte, at as u64).expect("a byte");
+    file.read_exact_at(&mut byte, offset as u64).expect("a byte");
     byte[0] ^= 0x10;
-    file.write_all_at(&byte, at as u64).expect("a byte");
+    file.write_all_at(&byte, offset as u64).expect("a byte");
     true
 }
 
@@ -118,8 +118,8 @@ fn metrics_tell_of_the_files_of_the_state() {
     assert!((0.0..=1.0).contains(&value("kvorum_segment_live_ratio")));
     assert!(value("kvorum_scrub_bytes_total") > 0.0);
     assert!(value("kvorum_scrub_last_round_timestamp_seconds") > 1e9);
-    // Nothing is deleted and every key is new, but many small segments become one.
-    wait("copy", || {
+    // Small segments are merged even without deletions.
+    wait("segment merge", || {
         fill(&server, 20);
         value("kvorum_copier_bytes_total") > 0.0
     });
@@ -135,15 +135,14 @@ fn metrics_tell_of_the_files_of_the_state() {
     }
 }
 
-/// Files of the state that a process has mapped.
 fn mapped(server: &Server) -> String {
-    fs::read_to_string(format!("/proc/{}/maps", server.pid())).expect("it runs")
+    fs::read_to_string(format!("/proc/{}/maps", server.pid())).expect("the process is running")
 }
 
 #[test]
 fn segments_are_mapped_when_they_are_sealed_and_when_they_are_opened() {
-    let mut server = Server::start(Subject::Kvorum, &FLAGS).expect("ours is always there");
-    let is_so = |server: &Server| {
+    let mut server = Server::start(Subject::Kvorum, &FLAGS).expect("Kvorum is built");
+    let listed_are_mapped = |server: &Server| {
         if files(server, "manifest").is_empty() {
             return false;
         }
@@ -152,14 +151,14 @@ fn segments_are_mapped_when_they_are_sealed_and_when_they_are_opened() {
         let is_mapped = |path: &PathBuf| maps.contains(&name(path));
         !listed.is_empty() && listed.iter().all(is_mapped)
     };
-    // What a copy has taken the place of is listed, and no longer mapped, until the next checkpoint. Puts bring that about,
-    // and then it may be so again.
+    // Merged segments are unmapped but stay in the manifest until the next checkpoint. Puts trigger one, but
+    // may also trigger another merge.
     let all_mapped = |server: &Server| {
         const LOOKS: usize = 50;
         fill(server, 20);
         (0..LOOKS).any(|_| {
             std::thread::sleep(LOOK_AGAIN);
-            is_so(server)
+            listed_are_mapped(server)
         })
     };
     wait("map of each segment", || all_mapped(&server));
@@ -171,11 +170,11 @@ fn segments_are_mapped_when_they_are_sealed_and_when_they_are_opened() {
 #[test]
 fn a_scrub_finds_damage_without_being_asked() {
     let mut server = start();
-    // A segment may give way to a copy of it before anybody has read it again: then it is the turn of another one.
+    // A merge may replace the segment before the scrub reads it. If so, corrupt another.
     let mut damaged;
     loop {
         damaged = segments(&server).remove(0);
-        // In a value, which no start and no client reads.
+        // Corrupt a value, which only the scrub reads here.
         let Ok(bytes) = fs::read(&damaged) else {
             continue;
         };
@@ -184,9 +183,9 @@ fn a_scrub_finds_damage_without_being_asked() {
             continue;
         }
         let port = server.port();
-        wait("end of the server", || {
-            // What has given way already is read by nobody, and listed until a checkpoint, which entries bring about.
-            // The server may be gone.
+        wait("server exit", || {
+            // Puts trigger the checkpoint that drops a merged segment from the manifest. They fail once the
+            // server has exited.
             let _ = block_on(put(port, 1));
             !server.is_running() || !segments(&server).contains(&damaged)
         });
@@ -208,12 +207,12 @@ fn a_damaged_manifest_is_written_anew() {
     let manifest = files(&server, "manifest").remove(0);
     let text = "the manifest is damaged: it is written anew";
     let found = || server.logs(text, Duration::ZERO);
-    // A checkpoint or a copy that was under way may put another one in its place before anybody has read it.
+    // A checkpoint or merge may replace the manifest before the scrub reads it.
     loop {
-        assert!(flip(&manifest, 30), "there is always a manifest");
+        assert!(flip(&manifest, 30), "the manifest is missing");
         let damaged = fs::read(&manifest).expect("a manifest");
         let is_new = || fs::read(&manifest).expect("a manifest") != damaged;
-        wait("end of the damage", || found() || is_new());
+        wait("detection or replacement of the manifest", || found() || is_new());
         if found() {
             fill(&server, 1);
             wait("new manifest", is_new);
@@ -232,13 +231,13 @@ fn damage_that_a_start_meets_is_refused_with_file_and_offset() {
     let segment = segments(&server).remove(0);
     let end = fs::metadata(&segment).expect("a segment").len() as usize;
     for (file, at) in [(&manifest, 30), (&segment, 3), (&segment, end - 60)] {
-        assert!(flip(file, at), "nobody runs who could remove it");
+        assert!(flip(file, at), "the file is missing");
         let Outcome { code, stderr, .. } = run(&mut server.command(server.port()), "", LIMIT);
         assert_eq!(code, Some(1), "{stderr}");
         for word in [&name(file), "offset"] {
             assert!(stderr.contains(word), "no {word:?} in {stderr}");
         }
-        assert!(flip(file, at), "nobody runs who could remove it");
+        assert!(flip(file, at), "the file is missing");
     }
     server.restart();
 }

@@ -1,5 +1,4 @@
-//! Conversations on one watch stream, response by response. What official etcd 3.7.1 answers was
-//! learnt from it, and ours must answer the same.
+//! The watch protocol, response by response. The expected responses are those of official etcd 3.7.1.
 
 use std::fmt::Write as _;
 
@@ -24,7 +23,7 @@ on_each_server!(
     a_thousand_watchers_on_one_stream_all_see_every_event,
 );
 
-/// One turn of a conversation: what is done, and every response that it brings.
+/// An action and all the responses it must produce.
 type Turn = (Act, &'static [&'static str]);
 
 #[derive(Clone)]
@@ -35,7 +34,6 @@ enum Act {
     Nothing,
     Put(&'static str, &'static str),
     Delete(&'static str),
-    /// Puts of one revision.
     Puts(&'static [&'static str]),
     Compact(i64),
 }
@@ -65,7 +63,7 @@ fn turns() -> Vec<Turn> {
         (Act::Put("b", "1"), &[]),
         (Act::Put("a", "2"), &[]),
         (Act::Delete("b"), &[]),
-        // Numbers are given from 0, or chosen.
+        // Watch IDs are assigned from 0, or chosen by the client.
         (Act::Create(watch("a")), &["watch 0 at 5: created"]),
         (
             Act::Create(WatchCreateRequest {
@@ -89,7 +87,7 @@ fn turns() -> Vec<Turn> {
         (Act::Cancel(0), &[]),
         (Act::Cancel(99), &[]),
         (Act::Put("a", "4"), &[]),
-        // History, earlier pairs, filters.
+        // History, `prev_kv` and filters.
         (
             Act::Create(WatchCreateRequest {
                 prev_kv: true,
@@ -135,7 +133,7 @@ fn turns() -> Vec<Turn> {
             }),
             &["watch 5 at 8: created"],
         ),
-        // The future is waited for.
+        // A future start revision.
         (Act::Create(from("f", 11)), &["watch 6 at 8: created"]),
         (Act::Put("f", "9"), &[]),
         (Act::Put("f", "10"), &[]),
@@ -153,7 +151,7 @@ fn turns() -> Vec<Turn> {
             &["watch 20 at 12: PUT x=x@12, PUT y=y@12"],
         ),
         (Act::Cancel(20), &["watch 20 at 12: cancelled"]),
-        // Nothing fits into an interval with its ends reversed.
+        // A reversed range is empty.
         (
             Act::Create(WatchCreateRequest {
                 range_end: "a".into(),
@@ -167,7 +165,7 @@ fn turns() -> Vec<Turn> {
                 "watch -1 at 12: created cancelled \"etcdserver: mvcc: required revision has been compacted\"",
             ],
         ),
-        // Official etcd drops a request for progress while a watch reads history: wait for one.
+        // Official etcd drops progress requests while a watcher is catching up, so wait for that first.
         (
             Act::Create(from("f", 9)),
             &[
@@ -176,7 +174,7 @@ fn turns() -> Vec<Turn> {
             ],
         ),
         (Act::Progress, &["watch -1 at 12:"]),
-        // What is compacted cannot be watched; the compacted revision itself can.
+        // The compaction revision can be watched, but earlier ones cannot.
         (Act::Compact(6), &[]),
         (
             Act::Create(from("a", 5)),
@@ -193,7 +191,7 @@ fn turns() -> Vec<Turn> {
             ],
         ),
         (Act::Nothing, &[]),
-        // A watch of no key is a watch of key zero.
+        // An empty key means the key `\0`.
         (Act::Create(watch("")), &["watch 11 at 12: created"]),
     ]
 }
@@ -245,13 +243,13 @@ fn wrap(union: RequestUnion) -> WatchRequest {
     }
 }
 
-async fn act(connection: &Connection, stream: &mut Stream, act: Act) -> Result<(), Failure> {
+async fn act(connection: &Connection, stream: &mut Stream, action: Act) -> Result<(), Failure> {
     let put = |key: &str, value: &str| PutRequest {
         key: key.to_owned().into(),
         value: value.to_owned().into(),
         ..PutRequest::default()
     };
-    match act {
+    match action {
         Act::Create(request) => stream.send(&wrap(RequestUnion::CreateRequest(request))),
         Act::Cancel(watch_id) => {
             stream.send(&wrap(RequestUnion::CancelRequest(WatchCancelRequest {
@@ -263,20 +261,20 @@ async fn act(connection: &Connection, stream: &mut Stream, act: Act) -> Result<(
         ))),
         Act::Nothing => stream.send(&WatchRequest::default()),
         Act::Put(key, value) => {
-            let answer = connection
+            let response = connection
                 .call("etcdserverpb.KV/Put", &put(key, value))
                 .await;
-            answer.map(|_: PutResponse| ())
+            response.map(|_: PutResponse| ())
         }
         Act::Delete(key) => {
             let request = DeleteRangeRequest {
                 key: key.into(),
                 ..DeleteRangeRequest::default()
             };
-            let answer = connection
+            let response = connection
                 .call("etcdserverpb.KV/DeleteRange", &request)
                 .await;
-            answer.map(|_: DeleteRangeResponse| ())
+            response.map(|_: DeleteRangeResponse| ())
         }
         Act::Puts(keys) => {
             let one = |key: &&str| RequestOp {
@@ -287,16 +285,16 @@ async fn act(connection: &Connection, stream: &mut Stream, act: Act) -> Result<(
                 success,
                 ..TxnRequest::default()
             };
-            let answer = connection.call("etcdserverpb.KV/Txn", &request).await;
-            answer.map(|_: TxnResponse| ())
+            let response = connection.call("etcdserverpb.KV/Txn", &request).await;
+            response.map(|_: TxnResponse| ())
         }
         Act::Compact(revision) => {
             let request = CompactionRequest {
                 revision,
                 physical: true,
             };
-            let answer = connection.call("etcdserverpb.KV/Compact", &request).await;
-            answer.map(|_: CompactionResponse| ())
+            let response = connection.call("etcdserverpb.KV/Compact", &request).await;
+            response.map(|_: CompactionResponse| ())
         }
     }
 }
@@ -306,29 +304,28 @@ fn watches_answer_as_official_ones(subject: Subject) {
         return;
     };
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("connects");
+        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
         let mut stream = connection
             .start("etcdserverpb.Watch/Watch", &[])
             .await
-            .expect("opens");
-        let mut seen = Vec::new();
+            .expect("open succeeds");
+        let mut observed = Vec::new();
         let mut expected = Vec::new();
-        for (what, answers) in turns() {
-            act(&connection, &mut stream, what).await.expect("is taken");
-            for answer in answers {
-                expected.push((*answer).to_owned());
+        for (action, expected_lines) in turns() {
+            act(&connection, &mut stream, action).await.expect("the request is accepted");
+            for expected_line in expected_lines {
+                expected.push((*expected_line).to_owned());
                 match stream.next::<WatchResponse>().await {
-                    Ok(Some(response)) => seen.push(line(&response)),
-                    other => panic!("after {seen:#?}: {other:?}"),
+                    Ok(Some(response)) => observed.push(line(&response)),
+                    other => panic!("after {observed:#?}: {other:?}"),
                 }
             }
         }
-        assert_eq!(seen, expected);
+        assert_eq!(observed, expected);
     });
 }
 
-/// History that is more than a request may be comes whole, in as many responses as the server
-/// likes; pieces of a response come only when asked for.
+/// History larger than the request limit arrives completely, in any number of responses.
 fn long_history_comes_whole_and_in_pieces_only_when_asked(subject: Subject) {
     const KEYS: usize = 6;
     const VALUE_BYTES: usize = 600_000;
@@ -336,15 +333,15 @@ fn long_history_comes_whole_and_in_pieces_only_when_asked(subject: Subject) {
         return;
     };
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("connects");
+        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
         for number in 0..KEYS {
             let put = PutRequest {
                 key: number.to_string().into(),
                 value: vec![b'x'; VALUE_BYTES].into(),
                 ..PutRequest::default()
             };
-            let answer = connection.call("etcdserverpb.KV/Put", &put).await;
-            answer.map(|_: PutResponse| ()).expect("put");
+            let result = connection.call("etcdserverpb.KV/Put", &put).await;
+            result.map(|_: PutResponse| ()).expect("put");
         }
         for fragment in [false, true] {
             let create = WatchCreateRequest {
@@ -356,26 +353,25 @@ fn long_history_comes_whole_and_in_pieces_only_when_asked(subject: Subject) {
             let stream = connection
                 .open_stream("etcdserverpb.Watch/Watch", &request)
                 .await;
-            let mut stream = stream.expect("opens");
+            let mut stream = stream.expect("open succeeds");
             stream.next::<WatchResponse>().await.expect("created");
-            let mut seen = Vec::new();
-            while seen.len() < KEYS {
-                let response = stream.next::<WatchResponse>().await.expect("answered");
-                let response = response.expect("open");
+            let mut observed = Vec::new();
+            while observed.len() < KEYS {
+                let response = stream.next::<WatchResponse>().await.expect("a response");
+                let response = response.expect("the stream is open");
                 assert!(
                     fragment || !response.fragment,
-                    "a piece that nobody asked for"
+                    "received a fragment without requesting fragments"
                 );
                 let pairs = response.events.iter().filter_map(|event| event.kv.as_ref());
-                seen.extend(pairs.map(|pair| pair.mod_revision));
+                observed.extend(pairs.map(|pair| pair.mod_revision));
             }
-            assert_eq!(seen, (2..2 + KEYS as i64).collect::<Vec<_>>());
+            assert_eq!(observed, (2..2 + KEYS as i64).collect::<Vec<_>>());
         }
     });
 }
 
-/// Ours once fell silent here: a stream that had filled its window was drained to less than half without anybody
-/// telling the watchers.
+/// Guards against a stall: watchers must be woken when a full stream drains.
 fn a_thousand_watchers_on_one_stream_all_see_every_event(subject: Subject) {
     const WATCHERS: usize = 1000;
     const EVENTS: usize = 300;
@@ -383,18 +379,18 @@ fn a_thousand_watchers_on_one_stream_all_see_every_event(subject: Subject) {
         return;
     };
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("connects");
+        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
         let mut stream = connection
             .start("etcdserverpb.Watch/Watch", &[])
             .await
-            .expect("opens");
+            .expect("open succeeds");
         for _ in 0..WATCHERS {
             let create = wrap(RequestUnion::CreateRequest(watch("k")));
-            stream.send(&create).expect("is sent");
-            let created: WatchResponse = stream.next().await.expect("answers").expect("is open");
+            stream.send(&create).expect("the request is sent");
+            let created: WatchResponse = stream.next().await.expect("a response").expect("the stream is open");
             assert!(created.created);
         }
-        let writer = Connection::open(server.port()).await.expect("connects");
+        let writer = Connection::open(server.port()).await.expect("the server accepts connections");
         for number in 0..EVENTS {
             let put = PutRequest {
                 key: "k".into(),
@@ -404,14 +400,13 @@ fn a_thousand_watchers_on_one_stream_all_see_every_event(subject: Subject) {
             let _: PutResponse = writer
                 .call("etcdserverpb.KV/Put", &put)
                 .await
-                .expect("is put");
-            // Responses may carry several revisions; each watcher is to see each of them.
-            let mut seen = 0;
-            while seen < WATCHERS {
-                let response: WatchResponse = stream.next().await.expect("comes").expect("is open");
-                seen += response.events.len();
+                .expect("the put succeeds");
+            let mut observed = 0;
+            while observed < WATCHERS {
+                let response: WatchResponse = stream.next().await.expect("a response").expect("the stream is open");
+                observed += response.events.len();
             }
-            assert_eq!(seen, WATCHERS, "event {number}");
+            assert_eq!(observed, WATCHERS, "event {number}");
         }
     });
 }
@@ -421,25 +416,25 @@ fn keep_alive_of_an_unknown_lease_says_ttl_0(subject: Subject) {
         return;
     };
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("connects");
+        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
         let request = LeaseKeepAliveRequest { id: 404 };
         let stream = connection
             .open_stream("etcdserverpb.Lease/LeaseKeepAlive", &request)
             .await;
-        let mut stream = stream.expect("opens");
+        let mut stream = stream.expect("open succeeds");
         for id in [404, 405] {
-            let answer = stream.next::<LeaseKeepAliveResponse>().await;
-            let answer = answer.expect("answered").expect("open");
-            assert_eq!((answer.id, answer.ttl), (id, 0));
+            let response = stream.next::<LeaseKeepAliveResponse>().await;
+            let response = response.expect("a response").expect("the stream is open");
+            assert_eq!((response.id, response.ttl), (id, 0));
             stream
                 .send(&LeaseKeepAliveRequest { id: id + 1 })
-                .expect("is taken");
+                .expect("the request is accepted");
         }
-        stream.finish().expect("ends");
+        stream.finish().expect("the stream is closed");
         stream
             .next::<LeaseKeepAliveResponse>()
             .await
-            .expect("answered");
+            .expect("a response");
         assert_eq!(stream.next::<LeaseKeepAliveResponse>().await, Ok(None));
     });
 }

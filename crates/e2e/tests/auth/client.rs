@@ -32,9 +32,9 @@ pub(crate) static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().e
 #[derive(Clone)]
 pub(crate) struct Client {
     connection: Connection,
-    /// The name of the metadata that carries the token.
+    /// Metadata key that carries the token.
     pub(crate) header: &'static str,
-    /// Empty for none.
+    /// Empty for an anonymous client.
     pub(crate) token: String,
 }
 
@@ -48,7 +48,7 @@ pub(crate) fn start(subject: Subject, flags: &[&str]) -> Option<(Server, Client)
 impl Client {
     pub(crate) fn new(connection: Result<Connection, Failure>) -> Self {
         Self {
-            connection: connection.expect("connects"),
+            connection: connection.expect("the server accepts connections"),
             header: "token",
             token: String::new(),
         }
@@ -66,12 +66,12 @@ impl Client {
             key_file: Some(folder.join(format!("{name}.key"))),
             ..TlsOptions::default()
         };
-        let tls = Tls::new(&options).expect("usable files");
+        let tls = Tls::new(&options).expect("valid TLS files");
         let host = tls.server_name("127.0.0.1").expect("a host");
         Self::new(RUNTIME.block_on(async {
             let socket = TcpStream::connect(("127.0.0.1", port))
                 .await
-                .expect("connects");
+                .expect("the server accepts connections");
             socket.set_nodelay(true).expect("a TCP socket");
             let secured = TlsConnector::from(tls.config()).connect(host, socket).await;
             Connection::over_tls(secured.expect("a handshake")).await
@@ -87,8 +87,8 @@ impl Client {
 
     #[track_caller]
     pub(crate) fn login(&self, user: &str) -> Self {
-        let answer: AuthenticateResponse = self.ask(requests::login(user, PASSWORD));
-        self.with_token(&answer.token)
+        let response: AuthenticateResponse = self.ask(requests::login(user, PASSWORD));
+        self.with_token(&response.token)
     }
 
     /// Creates root, enables authentication and logs in.
@@ -118,17 +118,17 @@ impl Client {
         let stays_open = ["Watch/Watch", "KeepAlive"]
             .iter()
             .any(|it| request.method.ends_with(it));
-        // If the server has ended the call already, reading tells how.
+        // If the server has already ended the call, the next read reports why.
         let _ = stream.send_raw(frame(&request.message), !stays_open);
         stream
     }
 
-    /// Sends a request without waiting for its answer.
+    /// Sends a request without waiting for the response.
     pub(crate) fn begin(&self, request: &Request) -> Stream {
         RUNTIME.block_on(self.send(request))
     }
 
-    /// Returns the first answer to a request that has to succeed.
+    /// Returns the first response. Panics if the call fails.
     #[track_caller]
     pub(crate) fn ask<A: Message + Default>(&self, request: Request) -> A {
         next(&mut self.begin(&request)).expect(&request.description)
@@ -153,10 +153,9 @@ pub(crate) fn outcome(request: &Request, stream: &mut Stream) -> String {
     refusal.unwrap_or_else(Some).unwrap_or(OK.to_owned())
 }
 
-/// Waits for the next answer of a call.
 pub(crate) fn next<A: Message + Default>(stream: &mut Stream) -> Result<A, String> {
-    let answer = RUNTIME
+    let response = RUNTIME
         .block_on(stream.next())
         .map_err(|failure| failure.to_string())?;
-    answer.ok_or_else(|| "ended without an answer".to_owned())
+    response.ok_or_else(|| "ended without a response".to_owned())
 }

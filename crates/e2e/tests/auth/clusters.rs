@@ -21,17 +21,17 @@ use crate::requests::*;
 /// The test client does not retry, so a busy machine must not cause an election.
 pub(crate) const STEADY: &str = "--election-timeout=4000";
 
-/// Waits for a running member that leads.
+/// Returns the leader's index in the cluster.
 pub(crate) fn leader(cluster: &Cluster, token: &str) -> usize {
-    let leads = |place: &usize| {
-        let client = Client::connect(cluster.client_port(*place)).with_token(token);
+    let leads = |member: &usize| {
+        let client = Client::connect(cluster.client_port(*member)).with_token(token);
         let status = next::<pb::StatusResponse>(&mut client.begin(&rpc("Maintenance/Status", ())));
         status.is_ok_and(|it| {
             it.header
                 .is_some_and(|header| header.member_id == it.leader)
         })
     };
-    let running = || (0..cluster.size()).filter(|place| cluster.is_running(*place));
+    let running = || (0..cluster.size()).filter(|member| cluster.is_running(*member));
     cluster.wait("leader", || running().find(leads))
 }
 
@@ -75,18 +75,18 @@ fn check_mixed_cluster(subjects: [Subject; 3]) {
     add_ann(&root);
     (0..250).for_each(|_| root.must(put("filler")));
     cluster.restart(2);
-    let metrics = kvorum_e2e::http::get(cluster.client_port(2), "/metrics").expect("a page");
+    let metrics = kvorum_e2e::http::get(cluster.client_port(2), "/metrics").expect("an HTTP response");
     assert!(
         metrics
             .body
             .contains("etcd_network_snapshot_receive_success{")
     );
 
-    let members = [0, 1, 2].map(|place| Client::connect(cluster.client_port(place)));
+    let members = [0, 1, 2].map(|member_index| Client::connect(cluster.client_port(member_index)));
     root.must(grant_lease(1, 3600));
     root.must(put_with_lease("secret", 1));
-    for (place, issuer) in members.iter().enumerate() {
-        assert_enforced(cluster.client_port(place));
+    for (member_index, issuer) in members.iter().enumerate() {
+        assert_enforced(cluster.client_port(member_index));
         let token = issuer.login("ann").token;
         for member in &members {
             // Official members may look a token up one entry too early; a linearizable read comes first.
@@ -102,7 +102,7 @@ fn check_mixed_cluster(subjects: [Subject; 3]) {
             }
         }
     }
-    // The leader revokes expired leases in the name of root.
+    // The leader revokes expired leases as root.
     root.must(grant_lease(2, 1));
     root.must(put_with_lease("brief", 2));
     let hashes = members.map(|member| {
@@ -132,16 +132,16 @@ fn lagging_member_catches_up_before_it_judges_a_token_or_write() {
     let first = cluster.leader();
     let root = Client::connect(cluster.client_port(first)).enable_authentication();
     let lagging = (first + 1) % 3;
-    let there = Client::connect(cluster.client_port(lagging));
+    let lagging_client = Client::connect(cluster.client_port(lagging));
     add_ann(&root);
-    let old = there.login("ann");
+    let old = lagging_client.login("ann");
     cluster.signal(lagging, Signal::STOP);
     // A backlog, so that the calls reach the member before the login does.
     let mut large = put_request("large", 0, false);
     large.value = vec![0; 100_000].into();
     (0..50).for_each(|_| root.must(rpc("KV/Put", large.clone())));
     root.must(grant("ann", Readwrite, "new", ""));
-    let new = there.with_token(&root.login("ann").token);
+    let new = lagging_client.with_token(&root.login("ann").token);
     let calls = [
         (&old, put("new")),
         (&new, put("new")),
@@ -164,7 +164,7 @@ fn lagging_member_catches_up_before_it_judges_a_token_or_write() {
 #[test]
 fn directory_with_authentication_is_taken_over_and_given_back() {
     let start_on = |subject, source: &Server| {
-        let mut server = Server::prepare(subject, &[FAST_HASHES]).expect("it is there");
+        let mut server = Server::prepare(subject, &[FAST_HASHES]).expect("the binary is installed");
         folder::copy(&source.data_directory(), &server.data_directory());
         server.restart();
         server
@@ -208,7 +208,7 @@ fn directory_with_authentication_is_taken_over_and_given_back() {
 
 #[test]
 fn restored_backup_enforces_its_permissions() {
-    let (source, root) = client::start(Kvorum, &[]).expect("ours");
+    let (source, root) = client::start(Kvorum, &[]).expect("Kvorum is built");
     add_ann(&root);
     let backup = source.data_directory().with_file_name("backup");
     let mut save = Command::new(peers::etcdctl());
@@ -221,7 +221,7 @@ fn restored_backup_enforces_its_permissions() {
     ]);
     let saved = run(save.args(["snapshot", "save"]).arg(&backup), "", LIMIT);
     assert_eq!(saved.code, Some(0), "{saved:?}");
-    let mut restored = Server::prepare(Kvorum, &[]).expect("ours");
+    let mut restored = Server::prepare(Kvorum, &[]).expect("Kvorum is built");
     let mut restore = Command::new(peers::etcdutl());
     restore
         .args(["snapshot", "restore", "--data-dir"])

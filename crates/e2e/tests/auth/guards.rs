@@ -62,7 +62,7 @@ fn cluster_calls_need_an_identity_and_health_pages_do_not(subject: Subject) {
             "{method}"
         );
     }
-    let page = |path| http::get(server.port(), path).expect("a page");
+    let page = |path| http::get(server.port(), path).expect("an HTTP response");
     for path in ["/health", "/livez", "/readyz", "/version"] {
         assert_eq!(page(path).status, 200, "{path}");
     }
@@ -106,7 +106,7 @@ fn authentication_needs_root_and_permissions_need_keys(subject: Subject) {
 #[test]
 fn denied_and_oversized_requests_stay_out_of_the_log() {
     let (_server, root) =
-        client::start(Subject::Kvorum, &["--quota-backend-bytes=1"]).expect("ours");
+        client::start(Subject::Kvorum, &["--quota-backend-bytes=1"]).expect("Kvorum is built");
     let index = || {
         root.ask::<StatusResponse>(rpc("Maintenance/Status", ()))
             .raft_index
@@ -135,7 +135,7 @@ fn passwords_and_tokens_reach_no_log_or_page() {
         "--warning-unary-request-duration=1ns",
         "--warning-apply-duration=1ns",
     ];
-    let (mut server, root) = client::start(Subject::Kvorum, &verbose).expect("ours");
+    let (mut server, root) = client::start(Subject::Kvorum, &verbose).expect("Kvorum is built");
     root.add_user("ann", &[]);
     let ann = root.login("ann");
     root.must(change_password("ann", PASSWORD, ""));
@@ -148,7 +148,7 @@ fn passwords_and_tokens_reach_no_log_or_page() {
         assert_ne!(ann.outcome(&request), OK);
     }
     let pages = ["/metrics", "/debug/vars"]
-        .map(|path| http::get(server.port(), path).expect("a page").body);
+        .map(|path| http::get(server.port(), path).expect("an HTTP response").body);
     server.terminate();
     let output = server.log().concat() + &pages.concat();
     assert!(output.contains("token-fingerprint") && output.contains("Auth/UserAdd"));

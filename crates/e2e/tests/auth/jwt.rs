@@ -80,7 +80,7 @@ impl Keys {
 
     /// Starts our server with only the public key.
     fn start_verifier(&self) -> (Server, Client) {
-        let server = Server::start(Subject::Kvorum, &[&self.flag(&["pub-key"])]).expect("ours");
+        let server = Server::start(Subject::Kvorum, &[&self.flag(&["pub-key"])]).expect("Kvorum is built");
         let client = Client::connect(server.port());
         client.add_user("root", &[]);
         client.must(rpc("Auth/AuthEnable", ()));
@@ -103,10 +103,10 @@ fn jwts_of_every_signing_method_are_exchanged_with_etcd() {
         let Some((_official, theirs)) = keys.start(Subject::Official371, files) else {
             return;
         };
-        let (_server, ours) = keys.start(Subject::Kvorum, files).expect("ours");
+        let (_server, ours) = keys.start(Subject::Kvorum, files).expect("Kvorum is built");
         ours.with_token(&theirs.token).must(put(method));
         theirs.with_token(&ours.token).must(put(method));
-        // Another revision gives other claims, which the old signature must not cover.
+        // A new auth revision changes the claims, so the old signature must not verify.
         ours.must(named("RoleAdd", "red"));
         let newer = ours.login("root").token;
         let [old, new] = [&ours.token, &newer].map(|token| token.rsplit_once('.').expect("a JWT"));
@@ -136,7 +136,7 @@ fn jwt_is_outdated_by_any_change_to_users(subject: Subject) {
     root.must(named("UserList", ""));
     let (_behind, client) = keys
         .start(subject, &["priv-key"])
-        .expect("it started before");
+        .expect("the binary is installed");
     let from_the_future = client.with_token(&root.login("root").token);
     assert_eq!(from_the_future.outcome(&range("key", "")), OLD_REVISION);
     from_the_future.must(put("key"));
@@ -181,7 +181,7 @@ fn unusable_token_options_stop_the_start(subject: Subject) {
 #[test]
 fn member_with_only_a_public_key_is_healthy_and_expires_leases() {
     let keys = Keys::new("ES256");
-    let (_issuer, issued) = keys.start(Subject::Kvorum, &["priv-key"]).expect("ours");
+    let (_issuer, issued) = keys.start(Subject::Kvorum, &["priv-key"]).expect("Kvorum is built");
     let (server, client) = keys.start_verifier();
     let refusal = client.outcome(&login("root", PASSWORD));
     assert_eq!(
@@ -189,7 +189,7 @@ fn member_with_only_a_public_key_is_healthy_and_expires_leases() {
         "code 2: auth: token signing attempted with verify-only key"
     );
     assert_eq!(
-        http::get(server.port(), "/readyz").expect("a page").status,
+        http::get(server.port(), "/readyz").expect("an HTTP response").status,
         200
     );
     let root = client.with_token(&issued.token);
@@ -205,7 +205,7 @@ fn jwt_keys_are_replaced_without_a_failed_request() {
     let keys = Keys::new("ES256");
     let (server, old) = keys
         .start(Subject::Kvorum, &["priv-key", "pub-key"])
-        .expect("ours");
+        .expect("Kvorum is built");
     let pair = keys.generate();
     keys.replace(&pair, &["priv-key"]);
     assert!(server.logs("cannot load changed JWT keys", LIMIT));

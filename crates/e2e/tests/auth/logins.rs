@@ -47,7 +47,7 @@ fn simple_token_ends_with_its_password_user_or_authentication(subject: Subject) 
 
 #[test]
 fn made_up_token_and_token_from_before_a_restart_are_refused() {
-    let (mut server, root) = client::start(Subject::Kvorum, &[]).expect("ours");
+    let (mut server, root) = client::start(Subject::Kvorum, &[]).expect("Kvorum is built");
     let (secret, index) = root.token.split_once('.').expect("two parts");
     let applied = root.ask::<StatusResponse>(status()).raft_applied_index;
     assert_eq!((secret.len(), index.parse()), (16, Ok(applied - 1)));
@@ -75,7 +75,7 @@ fn made_up_token_and_token_from_before_a_restart_are_refused() {
 
 #[test]
 fn unused_simple_token_expires() {
-    let (_server, root) = client::start(Subject::Kvorum, &["--auth-token-ttl=1"]).expect("ours");
+    let (_server, root) = client::start(Subject::Kvorum, &["--auth-token-ttl=1"]).expect("Kvorum is built");
     // Polling would keep the token alive.
     std::thread::sleep(Duration::from_millis(1_100));
     assert_eq!(root.outcome(&status()), INVALID_TOKEN);
@@ -108,7 +108,7 @@ fn login_storm_after_a_failover_costs_one_hash_per_user_and_member() {
     }
     let ports = [1, 2].map(|offset| cluster.client_port((first + offset) % 3));
     let hashes = || {
-        let metrics = ports.map(|port| http::get(port, "/metrics").expect("a page").body);
+        let metrics = ports.map(|port| http::get(port, "/metrics").expect("an HTTP response").body);
         metrics
             .iter()
             .map(|page| http::samples(page)["kvorum_auth_password_hashes_total"] as usize)
@@ -130,8 +130,8 @@ fn login_storm_after_a_failover_costs_one_hash_per_user_and_member() {
                 let mut call = client
                     .send(&login(&(number % USERS).to_string(), PASSWORD))
                     .await;
-                let answer = call.next::<AuthenticateResponse>().await.expect("a login");
-                let token = answer.expect("an answer").token;
+                let response = call.next::<AuthenticateResponse>().await.expect("a login");
+                let token = response.expect("a response").token;
                 let mut call = client.with_token(&token).send(&status()).await;
                 call.next_bytes().await.expect("a valid token");
             });

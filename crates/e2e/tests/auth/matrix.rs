@@ -64,7 +64,7 @@ fn compare(credentials: Credentials) {
     let Some(official) = outcomes(Subject::Official371, credentials) else {
         return;
     };
-    let ours = outcomes(Subject::Kvorum, credentials).expect("ours is always there");
+    let ours = outcomes(Subject::Kvorum, credentials).expect("Kvorum is built");
     let differences: Vec<_> = std::iter::zip(official, ours)
         .filter(|((call, official), (_, ours))| {
             official != ours && !is_intended(call, official, ours)
@@ -79,7 +79,7 @@ fn compare(credentials: Credentials) {
 /// The differences that COMPAT.md lists.
 fn is_intended(call: &str, official: &str, ours: &str) -> bool {
     call.contains("Election/Observe")
-        && official == "ended without an answer"
+        && official == "ended without a response"
         && ours.starts_with("code 2: etcdserver: ")
 }
 
@@ -106,7 +106,7 @@ fn outcomes(subject: Subject, credentials: Credentials) -> Option<Vec<(String, S
         ca.issue("client", name, &[]);
         Client::connect_with_certificate(server.port(), &folder, "client")
     };
-    // Without --client-cert-auth this certificate must count for nothing.
+    // Without --client-cert-auth this certificate must grant nothing.
     let base = connect("root");
     for (name, permissions) in USERS {
         base.add_user(name, permissions);
@@ -131,7 +131,7 @@ fn outcomes(subject: Subject, credentials: Credentials) -> Option<Vec<(String, S
             ));
         }
     }
-    fs::remove_dir_all(&folder).expect("the folder exists");
+    fs::remove_dir_all(&folder).expect("the directory exists");
     Some(outcomes)
 }
 

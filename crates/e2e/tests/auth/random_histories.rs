@@ -1,4 +1,4 @@
-//! Random changes to users and roles, and random ranges against them, give the same answers as in official etcd.
+//! Compares random user and role changes, and random permission checks, with official etcd.
 
 use bytes::Bytes;
 use kvorum_e2e::dice::Dice;
@@ -11,7 +11,7 @@ use crate::requests::*;
 
 const TYPES: [Type; 3] = [Type::Read, Type::Write, Type::Readwrite];
 
-/// An answer of the Auth service without its header: names or encoded permissions.
+/// An Auth response without its header: names or encoded permissions.
 #[derive(PartialEq, prost::Message)]
 struct Items {
     #[prost(bytes = "bytes", repeated, tag = "2")]
@@ -33,21 +33,21 @@ fn compare(history: fn(&Client, &mut Dice) -> Vec<String>) {
 
 #[test]
 fn random_changes_to_users_and_roles_match_etcd() {
-    compare(|root, dice| {
+    compare(|root, rng| {
         let mut record = Vec::new();
         for step in 0..2_000 {
             // Authentication is on in the first half.
             let request = match step {
                 1_000 => rpc("Auth/AuthDisable", ()),
-                _ => random_change(dice),
+                _ => random_change(rng),
             };
-            let answer = match request.method.ends_with("Authenticate") {
+            let response = match request.method.ends_with("Authenticate") {
                 true => root.outcome(&request),
                 false => format!("{:?}", next::<Items>(&mut root.begin(&request))),
             };
             let status: AuthStatusResponse = root.ask(rpc("Auth/AuthStatus", ()));
             record.push(format!(
-                "{}: {answer} at {}",
+                "{}: {response} at {}",
                 request.description, status.auth_revision
             ));
         }
@@ -55,33 +55,33 @@ fn random_changes_to_users_and_roles_match_etcd() {
     });
 }
 
-fn random_change(dice: &mut Dice) -> Request {
-    let user = dice.pick(&["ann", "ann", "bob", "Żoë", "", "root"]);
-    let role = dice.pick(&["red", "red", "blue", "", "root"]);
+fn random_change(rng: &mut Dice) -> Request {
+    let user = rng.pick(&["ann", "ann", "bob", "Żoë", "", "root"]);
+    let role = rng.pick(&["red", "red", "blue", "", "root"]);
     let (key, end) = (
-        dice.pick(&["a", "b", "b", ""]),
-        dice.pick(&["", "\0", "b", "c"]),
+        rng.pick(&["a", "b", "b", ""]),
+        rng.pick(&["", "\0", "b", "c"]),
     );
     let (longest, too_long) = ("x".repeat(72), "x".repeat(73));
-    let password = dice.pick(&[PASSWORD, PASSWORD, "", &longest, &too_long]);
-    match dice.below(24) {
-        0..=1 => add_user(user, (!dice.once_in(4)).then_some(password)),
+    let password = rng.pick(&[PASSWORD, PASSWORD, "", &longest, &too_long]);
+    match rng.below(24) {
+        0..=1 => add_user(user, (!rng.once_in(4)).then_some(password)),
         2 => named("UserDelete", user),
         3 if user != "root" => change_password(
             user,
             password,
-            dice.pick(&["", "aGFzaA==", "aG\nFzaB==", "aGFzaA"]),
+            rng.pick(&["", "aGFzaA==", "aG\nFzaB==", "aGFzaA"]),
         ),
         3..=5 => grant_role(user, role),
         6 => revoke_role(user, role),
         7..=8 => named("RoleAdd", role),
         9 => named("RoleDelete", role),
-        10..=14 => grant(role, dice.pick(&TYPES), key, end),
+        10..=14 => grant(role, rng.pick(&TYPES), key, end),
         15 => revoke(role, key, end),
         16 => named("UserGet", user),
         17..=18 => named("RoleGet", role),
         19 => named(
-            dice.pick(&["UserList", "RoleList", "RoleGrantPermission"]),
+            rng.pick(&["UserList", "RoleList", "RoleGrantPermission"]),
             "",
         ),
         _ => login(user, password),
@@ -91,7 +91,7 @@ fn random_change(dice: &mut Dice) -> Request {
 /// Includes ranges that end before they start.
 #[test]
 fn random_ranges_against_random_permissions_match_etcd() {
-    compare(|root, dice| {
+    compare(|root, rng| {
         let key = |number: u64| format!("{:02}{}", number / 2, ["", "\0"][number as usize % 2]);
         let mut record = Vec::new();
         for round in 0..12 {
@@ -100,23 +100,23 @@ fn random_ranges_against_random_permissions_match_etcd() {
             root.must(named("RoleAdd", &second_role));
             root.must(grant_role(&user, &second_role));
             for role in [&user, &second_role].repeat(round + 1) {
-                let start = dice.below(40);
-                let end = match dice.below(30) {
+                let start = rng.below(40);
+                let end = match rng.below(30) {
                     0 => "\0".to_owned(),
                     1..=6 => String::new(),
-                    _ => key(start + 1 + dice.below(8)),
+                    _ => key(start + 1 + rng.below(8)),
                 };
-                root.must(grant(role, dice.pick(&TYPES), &key(start), &end));
+                root.must(grant(role, rng.pick(&TYPES), &key(start), &end));
             }
             let client = root.login(&user);
             for _ in 0..250 {
-                let start = dice.below(44);
-                let end = match dice.below(10) {
+                let start = rng.below(44);
+                let end = match rng.below(10) {
                     0 => "\0".to_owned(),
                     1 => String::new(),
-                    _ => key((start + dice.below(24)).saturating_sub(14)),
+                    _ => key((start + rng.below(24)).saturating_sub(14)),
                 };
-                let request = match dice.once_in(4) {
+                let request = match rng.once_in(4) {
                     true => rpc("KV/DeleteRange", delete_request(&key(start), &end, false)),
                     false => range(&key(start), &end),
                 };
@@ -136,14 +136,14 @@ fn random_ranges_against_random_permissions_match_etcd() {
 
 #[test]
 fn permissions_with_equal_keys_are_ordered_as_in_etcd() {
-    compare(|root, dice| {
+    compare(|root, rng| {
         let mut record = Vec::new();
         for keys in 1..=24 {
             let role = format!("role{keys}");
             root.must(named("RoleAdd", &role));
             for end in 0..55 {
                 // Low keys are more frequent, which makes partitions lopsided.
-                let key = dice.below(keys).min(dice.below(keys)).to_string();
+                let key = rng.below(keys).min(rng.below(keys)).to_string();
                 root.must(grant(&role, Type::Read, &key, &format!("z{end}")));
                 record.push(format!("{:?}", root.ask::<Items>(named("RoleGet", &role))));
             }

@@ -17,7 +17,7 @@ pub(crate) struct Request {
     pub(crate) description: String,
 }
 
-/// `method` is like `KV/Put`, or has its package in front.
+/// `method` is either fully qualified or relative to `etcdserverpb`, like `KV/Put`.
 pub(crate) fn rpc(method: &str, message: impl Message + std::fmt::Debug) -> Request {
     let package = if method.contains('.') {
         ""

@@ -9,7 +9,7 @@ use kvorum_proto::etcdserverpb::{RangeResponse, WatchResponse};
 use crate::client::{self, Client, PASSWORD, WATCH_DENIED, next};
 use crate::requests::*;
 
-/// The watcher and the content of the next message.
+/// Returns the watch ID and a summary of the next response.
 fn next_message(stream: &mut Stream) -> String {
     let message: WatchResponse = next(stream).expect("the stream stays open");
     let content = match message.events.len() {
@@ -22,7 +22,7 @@ fn next_message(stream: &mut Stream) -> String {
 
 #[test]
 fn watcher_is_canceled_before_the_first_event_that_it_may_not_see() {
-    let (_server, root) = client::start(Subject::Kvorum, &[]).expect("ours");
+    let (_server, root) = client::start(Subject::Kvorum, &[]).expect("Kvorum is built");
     for (user, loss, keeps_other_key) in [
         ("ann", revoke("ann", "b", "c"), true),
         ("bob", grant("bob", Write, "b", "c"), true),
@@ -38,7 +38,7 @@ fn watcher_is_canceled_before_the_first_event_that_it_may_not_see() {
         stream.send(&watch_request("other", "")).expect("sent");
         assert_eq!(next_message(&mut stream), "0 created");
         assert_eq!(next_message(&mut stream), "1 created");
-        // Ends the token, but not the permission.
+        // Invalidates the token, but not the permission.
         root.must(change_password(user, PASSWORD, ""));
         root.must(put("a"));
         assert_eq!(next_message(&mut stream), "0 event");
@@ -57,7 +57,7 @@ fn watcher_is_canceled_before_the_first_event_that_it_may_not_see() {
 
 #[test]
 fn anonymous_watcher_is_canceled_when_authentication_is_enabled() {
-    let server = Server::start(Subject::Kvorum, &[]).expect("ours");
+    let server = Server::start(Subject::Kvorum, &[]).expect("Kvorum is built");
     let client = Client::connect(server.port());
     let mut stream = client.begin(&watch("a", ""));
     assert_eq!(next_message(&mut stream), "0 created");
@@ -67,7 +67,7 @@ fn anonymous_watcher_is_canceled_when_authentication_is_enabled() {
 
 #[test]
 fn each_lock_waiter_has_its_own_permissions() {
-    let (server, root) = client::start(Subject::Kvorum, &[]).expect("ours");
+    let (server, root) = client::start(Subject::Kvorum, &[]).expect("Kvorum is built");
     let await_keys = |count| {
         let stored = || root.ask::<RangeResponse>(range("\0", "\0")).count;
         server.wait("expected number of keys", || {

@@ -141,5 +141,5 @@ fn chains_are_judged_as_in_go(subject: Subject) {
         let put = "--cacert=ca.pem --cert=v1.pem --key=v1.key put k v";
         stdout(etcdctl(&peers::etcdctl(), &folder, &server.endpoint(), put));
     }
-    fs::remove_dir_all(folder).expect("the folder exists");
+    fs::remove_dir_all(folder).expect("the directory exists");
 }

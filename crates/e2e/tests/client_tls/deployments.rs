@@ -41,20 +41,20 @@ fn create_kubeadm_certificates(folder: &Path) {
 }
 
 /// Starts a member with kubeadm's flags and returns its metrics port. `Cluster` adds name, data directory and the other URLs.
-fn start_like_kubeadm(cluster: &mut Cluster, place: usize) -> u16 {
+fn start_like_kubeadm(cluster: &mut Cluster, member: usize) -> u16 {
     let metrics = free_port();
     let urls = format!(
         "--listen-client-urls=https://127.0.0.1:{},{} --listen-metrics-urls=http://127.0.0.1:{metrics}",
         free_port(),
-        cluster.endpoint(place)
+        cluster.endpoint(member)
     );
     let flags = urls + "
         --cert-file={}/server.crt --key-file={}/server.key --trusted-ca-file={}/ca.crt --client-cert-auth=true
         --peer-cert-file={}/peer.crt --peer-key-file={}/peer.key --peer-trusted-ca-file={}/ca.crt
         --peer-client-cert-auth=true --snapshot-count=10000 --watch-progress-notify-interval=5s
         --feature-gates=InitialCorruptCheck=true";
-    cluster.add_flags(place, &strs(&words(cluster.folder(), &flags)));
-    cluster.launch(place);
+    cluster.add_flags(member, &strs(&words(cluster.folder(), &flags)));
+    cluster.launch(member);
     for line in [
         "starting with client TLS",
         "serving metrics",
@@ -62,7 +62,7 @@ fn start_like_kubeadm(cluster: &mut Cluster, place: usize) -> u16 {
         "ready to serve client requests",
         "serving client traffic securely",
     ] {
-        assert!(cluster.logs(place, line, LIMIT), "{line}");
+        assert!(cluster.logs(member, line, LIMIT), "{line}");
     }
     metrics
 }
@@ -135,16 +135,16 @@ fn check_units(subject: Subject, exec_start: &str) {
         &folder,
         "--cacert={}/ca.pem --cert={}/server.pem --key={}/server.key",
     ));
-    let units = [0, 1, 2].map(|place| {
+    let units = [0, 1, 2].map(|member| {
         let (client, peer, list) = (
-            cluster.endpoint(place),
-            cluster.peer_url(place),
+            cluster.endpoint(member),
+            cluster.peer_url(member),
             cluster.list(),
         );
         let local = free_port();
         let environment = format!(
-            "ETCD_NAME=n{place}
-             ETCD_DATA_DIR={{}}/n{place}
+            "ETCD_NAME=n{member}
+             ETCD_DATA_DIR={{}}/n{member}
              ETCD_LISTEN_PEER_URLS={peer}
              ETCD_LISTEN_CLIENT_URLS={client},http://127.0.0.1:{local}
              ETCD_INITIAL_ADVERTISE_PEER_URLS={peer}
@@ -152,12 +152,12 @@ fn check_units(subject: Subject, exec_start: &str) {
              ETCD_INITIAL_CLUSTER={list}
              ETCD_INITIAL_CLUSTER_TOKEN=etcd-cluster
              ETCD_INITIAL_CLUSTER_STATE=new
-             NOTIFY_SOCKET={{}}/notify{place}"
+             NOTIFY_SOCKET={{}}/notify{member}"
         );
         let environment = words(&folder, &environment);
-        fs::create_dir(cluster.data_directory(place)).expect("a state directory");
-        let socket = UnixDatagram::bind(folder.join(format!("notify{place}"))).expect("a socket");
-        socket.set_nonblocking(true).expect("a mode");
+        fs::create_dir(cluster.data_directory(member)).expect("a state directory");
+        let socket = UnixDatagram::bind(folder.join(format!("notify{member}"))).expect("a socket");
+        socket.set_nonblocking(true).expect("the blocking mode is set");
         let variables = environment.iter().filter_map(|line| line.split_once('='));
         let expanded = variables
             .clone()
@@ -168,13 +168,13 @@ fn check_units(subject: Subject, exec_start: &str) {
         unit.env_clear().envs(variables);
         (Process::spawn(&mut unit), socket)
     });
-    for (place, (process, socket)) in units.iter().enumerate() {
+    for (member, (process, socket)) in units.iter().enumerate() {
         let notified = process.wait_for("successfully notified init daemon", 0, LIMIT);
         assert!(notified.is_some(), "{}", process.lines().join("\n"));
         let mut message = [0; 64];
         let length = socket.recv(&mut message).expect("a notification");
         assert_eq!(message[..length].trim_ascii_end(), b"READY=1");
-        cluster.must_on(place, &["put", "k", "v"]);
+        cluster.must_on(member, &["put", "k", "v"]);
     }
     assert_eq!(
         cluster

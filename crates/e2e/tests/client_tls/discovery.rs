@@ -71,7 +71,7 @@ fn discovery_uses_tls_and_logs_no_password(subject: Subject) {
              --discovery-cert={{}}/client.pem --discovery-key={{}}/client.key"
         );
         let member =
-            Server::prepare(Subject::Kvorum, &strs(&words(&folder, &flags))).expect("it is built");
+            Server::prepare(Subject::Kvorum, &strs(&words(&folder, &flags))).expect("Kvorum is built");
         let mut command = member.command(member.port());
         if login.is_empty() {
             command.envs([
@@ -85,5 +85,5 @@ fn discovery_uses_tls_and_logs_no_password(subject: Subject) {
         let log = process.lines().join("\n");
         assert!(found.is_some() && !log.contains("secret"), "{flags}: {log}");
     }
-    fs::remove_dir_all(folder).expect("the folder exists");
+    fs::remove_dir_all(folder).expect("the directory exists");
 }

@@ -43,16 +43,16 @@ fn libraries_keep_watch_lease_and_lock_through_new_tokens_and_failovers() {
     }
     cluster.secure_clients(words(&folder, ROOT));
     let flags = words(&folder, &format!("{SERVER} {}", CLIENT_AUTH.join(" ")));
-    for place in 0..3 {
-        cluster.add_flags(place, &strs(&flags));
+    for member in 0..3 {
+        cluster.add_flags(member, &strs(&flags));
     }
     cluster.launch_all();
     for line in ENABLE_AUTH {
         cluster.must(&strs(&words(&folder, line)));
     }
     // After a linearizable read, a member knows that authentication is on.
-    for place in 0..3 {
-        cluster.must_on(place, &["get", "/events"]);
+    for member in 0..3 {
+        cluster.must_on(member, &["get", "/events"]);
     }
     let Some(programs) = start_programs(&folder, &cluster.endpoints()) else {
         return;
@@ -85,11 +85,11 @@ fn libraries_keep_watch_lease_and_lock_through_new_tokens_and_failovers() {
     ));
     announce(&cluster, "new token");
     // Every member dies once as the leader, so every client loses its connection.
-    for place in 0..3 {
-        cluster.have_lead(place);
-        cluster.kill(place);
+    for member in 0..3 {
+        cluster.have_lead(member);
+        cluster.kill(member);
         cluster.leader();
-        announce(&cluster, &format!("failover {place}"));
-        cluster.restart(place);
+        announce(&cluster, &format!("failover {member}"));
+        cluster.restart(member);
     }
 }

@@ -39,7 +39,7 @@ on_each_server!(
     http_only_port_supports_tls,
 );
 
-/// How long a log line may take to appear.
+/// Timeout for a log line to appear.
 const LIMIT: Duration = Duration::from_secs(60);
 
 /// A client with the certificate `NAME.pem` from `folder`, or without one. It trusts `ca.pem`.
@@ -52,8 +52,8 @@ struct TestClient<'a> {
 impl TestClient<'_> {
     fn config(&self) -> ClientConfig {
         let mut roots = RootCertStore::empty();
-        let ca = CertificateDer::from_pem_file(self.folder.join("ca.pem")).expect("an authority");
-        roots.add(ca).expect("an authority");
+        let ca = CertificateDer::from_pem_file(self.folder.join("ca.pem")).expect("a valid CA certificate");
+        roots.add(ca).expect("a valid CA certificate");
         let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
             .with_safe_default_protocol_versions()
             .expect("versions")
@@ -76,7 +76,8 @@ impl TestClient<'_> {
         config
     }
 
-    /// Requests the health page. Returns the negotiated protocol and the status, or `closed` without an answer.
+    /// Requests `/health`. Returns the negotiated protocol and the status, or `closed` if there is no
+    /// response.
     async fn get_health(&self, port: u16) -> String {
         let closed = "closed".to_owned();
         let Ok(mut stream) = connect(self.config(), port).await else {
@@ -92,14 +93,14 @@ impl TestClient<'_> {
                 .map_or(closed, |page| format!("h2 {page}"));
         }
         let request = b"GET /health HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         if stream.write_all(request).await.is_err()
-            || stream.read_to_end(&mut answer).await.is_err()
+            || stream.read_to_end(&mut response).await.is_err()
         {
             return closed;
         }
-        let answer = String::from_utf8_lossy(&answer);
-        match answer.lines().next() {
+        let response = String::from_utf8_lossy(&response);
+        match response.lines().next() {
             Some(line) => format!("{alpn} {line}"),
             None => closed,
         }
@@ -157,7 +158,6 @@ fn strs(words: &[String]) -> Vec<&str> {
     words.iter().map(String::as_str).collect()
 }
 
-/// Prepares a program to run in `folder`.
 fn command(program: impl AsRef<Path>, folder: &Path, line: &str) -> Command {
     let mut command = Command::new(program.as_ref());
     command.current_dir(folder).args(words(folder, line));
@@ -181,7 +181,7 @@ fn openssl(folder: &Path, line: &str) {
     stdout(run(&mut command("openssl", folder, line), "", LIMIT));
 }
 
-/// The commands of etcdctl that create `root:secret` and `app:secret`, who may use the keys that begin with `/`.
+/// etcdctl commands that create `root:secret` and `app:secret`. `app` may access keys under `/`.
 const ENABLE_AUTH: [&str; 6] = [
     "user add root:secret",
     "user add app:secret",
@@ -260,7 +260,7 @@ fn client_certificates_and_alpn_are_checked(subject: Subject) {
         }
     }
     assert!(server.logs("rejected connection on client endpoint", LIMIT));
-    fs::remove_dir_all(folder).expect("the folder exists");
+    fs::remove_dir_all(folder).expect("the directory exists");
 }
 
 fn one_port_accepts_http_and_https(subject: Subject) {
@@ -276,7 +276,7 @@ fn one_port_accepts_http_and_https(subject: Subject) {
         alpn: &["h2"],
     };
     assert!(block_on(client.get_health(port)).starts_with("h2 200"));
-    let page = kvorum_e2e::http::get(port, "/health").expect("a page");
+    let page = kvorum_e2e::http::get(port, "/health").expect("an HTTP response");
     assert_eq!(page.status, 200);
     for line in [
         "serving client traffic securely",
@@ -284,7 +284,7 @@ fn one_port_accepts_http_and_https(subject: Subject) {
     ] {
         assert!(server.logs(line, LIMIT), "{line}");
     }
-    fs::remove_dir_all(folder).expect("the folder exists");
+    fs::remove_dir_all(folder).expect("the directory exists");
 }
 
 fn revoked_and_unlisted_clients_are_rejected(subject: Subject) {
@@ -311,7 +311,7 @@ fn revoked_and_unlisted_clients_are_rejected(subject: Subject) {
     ca.revoke("crl", &["good"]);
     assert_eq!(get("good"), "closed");
     assert_eq!(get("revoked"), SERVED);
-    fs::remove_dir_all(folder).expect("the folder exists");
+    fs::remove_dir_all(folder).expect("the directory exists");
 }
 
 fn auto_tls_creates_a_certificate(subject: Subject) {
@@ -348,7 +348,7 @@ fn metrics_port_checks_the_clients_address(subject: Subject) {
         SERVED
     );
     assert_eq!(get_health(&folder, Some("elsewhere"), port), "closed");
-    fs::remove_dir_all(folder).expect("the folder exists");
+    fs::remove_dir_all(folder).expect("the directory exists");
 }
 
 fn http_only_port_supports_tls(subject: Subject) {
@@ -366,5 +366,5 @@ fn http_only_port_supports_tls(subject: Subject) {
     // Official servers use HTTP/2 here.
     let result = block_on(client.get_health(port));
     assert!(result.contains(" 200 OK"), "{result}");
-    fs::remove_dir_all(folder).expect("the folder exists");
+    fs::remove_dir_all(folder).expect("the directory exists");
 }

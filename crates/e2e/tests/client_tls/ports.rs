@@ -39,7 +39,7 @@ fn grpc_only_port_rejects_revoked_certificates(subject: Subject) {
         let result = block_on(client.get_health(server.port()));
         assert!(result.starts_with(expected), "{certificate}: {result}");
     }
-    fs::remove_dir_all(folder).expect("the folder exists");
+    fs::remove_dir_all(folder).expect("the directory exists");
 }
 
 fn unfinished_handshakes_time_out(subject: Subject) {
@@ -57,7 +57,7 @@ fn unfinished_handshakes_time_out(subject: Subject) {
     stalled
         .read_to_end(&mut Vec::new())
         .expect("the server closes the connection");
-    fs::remove_dir_all(folder).expect("the folder exists");
+    fs::remove_dir_all(folder).expect("the directory exists");
 }
 
 fn host_whitelist_applies_to_plaintext_only(subject: Subject) {
@@ -67,7 +67,7 @@ fn host_whitelist_applies_to_plaintext_only(subject: Subject) {
     let Some(server) = start(subject, &folder, &[&urls, "--host-whitelist=etcd.example"]) else {
         return;
     };
-    assert_eq!(http::get(plain, "/health").expect("an answer").status, 421);
+    assert_eq!(http::get(plain, "/health").expect("a response").status, 421);
     assert_eq!(get_health(&folder, None, secure), SERVED);
     assert!(server.logs("ignoring key and cert files", LIMIT));
     assert!(http::get(secure, "/health").is_err());
@@ -75,7 +75,7 @@ fn host_whitelist_applies_to_plaintext_only(subject: Subject) {
         "tls: first record does not look like a TLS handshake",
         LIMIT
     ));
-    fs::remove_dir_all(folder).expect("the folder exists");
+    fs::remove_dir_all(folder).expect("the directory exists");
 }
 
 fn clients_need_a_listed_version_and_cipher_suite(subject: Subject) {
@@ -110,5 +110,5 @@ fn clients_need_a_listed_version_and_cipher_suite(subject: Subject) {
             "{options}"
         );
     }
-    fs::remove_dir_all(folder).expect("the folder exists");
+    fs::remove_dir_all(folder).expect("the directory exists");
 }

@@ -48,7 +48,7 @@ fn certificates_can_be_replaced_step_by_step() {
     assert_eq!(get("new-ca.pem", "new-client"), SERVED);
     assert_eq!(get("new-ca.pem", "old-client"), "closed");
     drop(server);
-    fs::remove_dir_all(&folder).expect("the folder exists");
+    fs::remove_dir_all(&folder).expect("the directory exists");
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn no_request_fails_while_files_are_rewritten() {
             write_bundle();
         }
     });
-    fs::remove_dir_all(folder).expect("the folder exists");
+    fs::remove_dir_all(folder).expect("the directory exists");
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn revocation_closes_open_connections_and_outlasts_a_broken_list() {
     fs::write(folder.join("crl"), "rubbish").expect("a file");
     assert_eq!(get_health(&folder, Some("client"), server.port()), "closed");
     assert_eq!(get_health(&folder, Some("server"), server.port()), SERVED);
-    fs::remove_dir_all(folder).expect("the folder exists");
+    fs::remove_dir_all(folder).expect("the directory exists");
 }
 
 #[test]
@@ -139,5 +139,5 @@ fn days_to_expiry_are_a_metric_and_a_warning() {
     renew(3.0);
     wait_for_days("server.pem", 2.0..3.1);
     assert!(server.logs(warning, LIMIT));
-    fs::remove_dir_all(folder).expect("the folder exists");
+    fs::remove_dir_all(folder).expect("the directory exists");
 }

@@ -78,7 +78,7 @@ fn check_tool(subject: Subject, tool: PathBuf) {
     }
     with_certificate("--user=root:secret endpoint health");
     with_certificate("--user=root:secret snapshot save backup.db");
-    fs::remove_dir_all(folder).expect("the folder exists");
+    fs::remove_dir_all(folder).expect("the directory exists");
 }
 
 fn mirror_writes_to_a_secured_cluster(subject: Subject) {
@@ -103,7 +103,7 @@ fn mirror_writes_to_a_secured_cluster(subject: Subject) {
     target.wait("mirrored key", || {
         (on_target("--user=app:secret get /k") == "/k\nv\n").then_some(())
     });
-    fs::remove_dir_all(folder).expect("the folder exists");
+    fs::remove_dir_all(folder).expect("the directory exists");
 }
 
 fn etcdctl_uses_a_given_token(subject: Subject) {
@@ -139,5 +139,5 @@ fn etcdctl_uses_a_given_token(subject: Subject) {
             .stderr
             .contains("invalid auth token")
     );
-    fs::remove_dir_all(folder).expect("the folder exists");
+    fs::remove_dir_all(folder).expect("the directory exists");
 }

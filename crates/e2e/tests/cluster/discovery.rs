@@ -1,4 +1,4 @@
-//! Members of a new cluster that find each other.
+//! Cluster bootstrap through a discovery service or DNS.
 
 use std::process::Command;
 use std::time::Duration;
@@ -20,16 +20,16 @@ on_each_server!(
     a_founder_is_found_by_its_tls_name
 );
 
-/// How long a line of the log may take.
+/// Timeout for a log line to appear.
 const LIMIT: Duration = Duration::from_secs(120);
 
 fn members_find_each_other_through_a_service(subject: Subject) {
     let Some(service) = Server::start(subject, &[]) else {
         return;
     };
-    let registry = Cluster::prepare(&[subject], &[]).expect("the tools are there");
+    let registry = Cluster::prepare(&[subject], &[]).expect("the release is installed");
     let size = "/_etcd/registry/token/_config/size";
-    let told = |key: &str, value: &str| {
+    let put_in_registry = |key: &str, value: &str| {
         let endpoint = service.endpoint();
         let outcome = registry.etcdctl_at(&endpoint, &["put", key, value]);
         assert_eq!(outcome.code, Some(0), "{outcome:?}");
@@ -41,24 +41,24 @@ fn members_find_each_other_through_a_service(subject: Subject) {
         "--discovery-endpoints",
         &endpoint,
     ];
-    let mut cluster = Cluster::prepare(&[subject; 3], &[]).expect("the binary is there");
-    for place in 0..3 {
-        cluster.replace_flags(place, &flags);
+    let mut cluster = Cluster::prepare(&[subject; 3], &[]).expect("the binary is installed");
+    for member in 0..3 {
+        cluster.replace_flags(member, &flags);
     }
-    // Nobody has said how many there will be.
+    // The cluster size has not been set yet.
     cluster.launch(2);
     assert!(cluster.logs(2, "discovery: size key not found", LIMIT));
     cluster.kill(2);
-    told(size, "two");
+    put_in_registry(size, "two");
     cluster.launch(2);
     assert!(cluster.logs(2, "discovery: size key is bad", LIMIT));
     cluster.kill(2);
-    told(size, "2");
-    for place in 0..2 {
-        cluster.launch(place);
+    put_in_registry(size, "2");
+    for member in 0..2 {
+        cluster.launch(member);
     }
-    for place in 0..2 {
-        cluster.wait_ready(place);
+    for member in 0..2 {
+        cluster.wait_ready(member);
     }
     // One too many.
     cluster.launch(2);
@@ -67,20 +67,19 @@ fn members_find_each_other_through_a_service(subject: Subject) {
     cluster.must(&["put", "k", "v"]);
     let list = cluster.must(&["member", "list"]);
     assert_eq!(list.lines().count(), 2, "{list}");
-    // Started again they know each other.
+    // A restart does not need the discovery service.
     drop(service);
     cluster.restart(0);
     cluster.must(&["put", "k", "w"]);
 }
 
-/// As in a StatefulSet with a headless service: the name of a member resolves when its process runs, and the others
-/// come later.
+/// As in a StatefulSet with a headless service: at first, a member can resolve only its own name.
 fn a_member_whose_own_name_alone_resolves_keeps_trying(subject: Subject) {
     let Some(mut cluster) = Cluster::prepare(&[subject; 3], &[]) else {
         return;
     };
-    // This name server knows nobody: all names come from the file of hosts, of which each member has its own.
-    let test = "a_member_whose_own_name_alone_resolves_keeps_trying";
+    // The name server has no records. Each member resolves names through its own hosts file.
+    let test = "member_retries_until_peer_names_resolve";
     let address = match subject {
         Subject::Kvorum => "127.0.53.21",
         _ => "127.0.53.22",
@@ -90,39 +89,39 @@ fn a_member_whose_own_name_alone_resolves_keeps_trying(subject: Subject) {
         return;
     };
     let urls: Vec<String> = (0..3)
-        .map(|place| format!("http://member{place}.test:{}", cluster.peer_port(place)))
+        .map(|member| format!("http://member{member}.test:{}", cluster.peer_port(member)))
         .collect();
     let list = urls.iter().enumerate();
-    let list = list.map(|(place, url)| format!("n{place}={url}"));
+    let list = list.map(|(member, url)| format!("n{member}={url}"));
     let list = list.collect::<Vec<_>>().join(",");
-    let hosts = |place: usize| folder.join(format!("hosts{place}"));
-    for (place, url) in urls.iter().enumerate() {
-        let own = format!("127.0.0.1 localhost member{place}.test\n");
-        std::fs::write(hosts(place), own).expect("a file");
+    let hosts = |member: usize| folder.join(format!("hosts{member}"));
+    for (member, url) in urls.iter().enumerate() {
+        let own = format!("127.0.0.1 localhost member{member}.test\n");
+        std::fs::write(hosts(member), own).expect("a file");
         let flags = [
             "--initial-cluster",
             &list,
             "--initial-advertise-peer-urls",
             url,
         ];
-        cluster.replace_flags(place, &flags);
-        let file = hosts(place);
+        cluster.replace_flags(member, &flags);
+        let file = hosts(member);
         let file = file.display();
         let script = format!("mount --bind {file} /etc/hosts && exec \"$0\" \"$@\"");
         let mut words = vec!["unshare", "--mount", "sh", "-c", &script];
         words.extend(resolver.iter().map(String::as_str));
-        cluster.wrap(place, &words);
-        cluster.launch(place);
+        cluster.wrap(member, &words);
+        cluster.launch(member);
     }
-    for place in 0..3 {
-        assert!(cluster.logs(place, "started remote peer", LIMIT), "{place}");
+    for member in 0..3 {
+        assert!(cluster.logs(member, "started remote peer", LIMIT), "{member}");
     }
-    for place in 0..3 {
+    for member in 0..3 {
         let all = "127.0.0.1 localhost member0.test member1.test member2.test\n";
-        std::fs::write(hosts(place), all).expect("a file");
+        std::fs::write(hosts(member), all).expect("a file");
     }
-    for place in 0..3 {
-        cluster.wait_ready(place);
+    for member in 0..3 {
+        cluster.wait_ready(member);
     }
     cluster.must(&["put", "k", "v"]);
     cluster.same_hash();
@@ -134,7 +133,7 @@ fn srv_records_with_tls_names_are_for_members_with_tls() {
         return;
     };
     let port = cluster.peer_port(0);
-    let test = "srv_records_with_tls_names_are_for_members_with_tls";
+    let test = "ssl_srv_record_rejects_plaintext_peer_url";
     let name = "_etcd-server-ssl-blue._tcp.example.com".to_owned();
     let records = vec![(name, vec![port])];
     let Some(wrapper) = name_server::start(test, "127.0.53.8", cluster.folder(), records) else {
@@ -159,13 +158,13 @@ fn srv_records_with_tls_names_are_for_members_with_tls() {
     assert_eq!(status.code(), Some(1));
 }
 
-/// Records with TLS names make https URLs. A founder of its own cluster needs nobody to speak TLS with.
+/// `-ssl` records yield https URLs. A single member has no peers, so it needs no certificates.
 fn a_founder_is_found_by_its_tls_name(subject: Subject) {
     let Some(mut cluster) = Cluster::prepare(&[subject], &[]) else {
         return;
     };
     let port = cluster.peer_port(0);
-    let test = "a_founder_is_found_by_its_tls_name";
+    let test = "single_member_bootstraps_from_ssl_srv_record";
     let address = match subject {
         Subject::Kvorum => "127.0.53.23",
         _ => "127.0.53.24",
@@ -194,29 +193,29 @@ fn members_find_each_other_by_srv_records() {
     let Some(mut cluster) = Cluster::prepare(&[Subject::Kvorum; 3], &[]) else {
         return;
     };
-    let ports: Vec<u16> = (0..3).map(|place| cluster.peer_port(place)).collect();
+    let ports: Vec<u16> = (0..3).map(|member| cluster.peer_port(member)).collect();
     let records = vec![("_etcd-server._tcp.example.com".to_owned(), ports)];
-    let test = "members_find_each_other_by_srv_records";
+    let test = "cluster_bootstraps_from_srv_records";
     let Some(wrapper) = name_server::start(test, "127.0.53.7", cluster.folder(), records) else {
         return;
     };
     let wrapper: Vec<&str> = wrapper.iter().map(String::as_str).collect();
-    for place in 0..3 {
-        let url = format!("http://localhost:{}", cluster.peer_port(place));
+    for member in 0..3 {
+        let url = format!("http://localhost:{}", cluster.peer_port(member));
         let flags = [
             "--discovery-srv",
             "example.com",
             "--initial-advertise-peer-urls",
             &url,
         ];
-        cluster.replace_flags(place, &flags);
-        cluster.wrap(place, &wrapper);
+        cluster.replace_flags(member, &flags);
+        cluster.wrap(member, &wrapper);
     }
-    for place in 0..3 {
-        cluster.launch(place);
+    for member in 0..3 {
+        cluster.launch(member);
     }
-    for place in 0..3 {
-        cluster.wait_ready(place);
+    for member in 0..3 {
+        cluster.wait_ready(member);
     }
     cluster.must(&["put", "k", "v"]);
     let list = cluster.must(&["member", "list"]);
@@ -224,14 +223,14 @@ fn members_find_each_other_by_srv_records() {
     cluster.same_hash();
 }
 
-/// As in Kubernetes: the domain is the name of a headless service, and the search list makes a whole name of it. The answer
-/// leads to another name and is too long for UDP.
+/// As in Kubernetes: the domain is a headless service name that the search list completes. The DNS response
+/// contains a CNAME and is too large for UDP.
 fn a_short_domain_is_looked_for_in_the_search_list(subject: Subject) {
     let Some(mut cluster) = Cluster::prepare(&[subject; 3], &[]) else {
         return;
     };
-    let peers: Vec<u16> = (0..3).map(|place| cluster.peer_port(place)).collect();
-    let clients: Vec<u16> = (0..3).map(|place| cluster.client_port(place)).collect();
+    let peers: Vec<u16> = (0..3).map(|member| cluster.peer_port(member)).collect();
+    let clients: Vec<u16> = (0..3).map(|member| cluster.client_port(member)).collect();
     let server = NameServer {
         services: vec![
             ("_etcd-server._tcp.members.test".to_owned(), peers),
@@ -245,7 +244,7 @@ fn a_short_domain_is_looked_for_in_the_search_list(subject: Subject) {
         configuration: "# of a pod\n\nsearch  ns.svc.cluster.test\tsvc.cluster.test cluster.test\n\
             options ndots:5 edns0\n",
     };
-    let test = "a_short_domain_is_looked_for_in_the_search_list";
+    let test = "short_srv_domain_uses_dns_search_list";
     let address = match subject {
         Subject::Kvorum => "127.0.53.29",
         _ => "127.0.53.30",
@@ -254,17 +253,17 @@ fn a_short_domain_is_looked_for_in_the_search_list(subject: Subject) {
         return;
     };
     let wrapper: Vec<&str> = wrapper.iter().map(String::as_str).collect();
-    for place in 0..3 {
-        let url = format!("http://localhost:{}", cluster.peer_port(place));
+    for member in 0..3 {
+        let url = format!("http://localhost:{}", cluster.peer_port(member));
         let flags = ["--discovery-srv=db", "--initial-advertise-peer-urls", &url];
-        cluster.replace_flags(place, &flags);
-        cluster.wrap(place, &wrapper);
+        cluster.replace_flags(member, &flags);
+        cluster.wrap(member, &wrapper);
     }
     cluster.launch_all();
     cluster.must(&["put", "k", "v"]);
     let list = cluster.must(&["member", "list"]);
     assert_eq!(list.lines().count(), 3, "{list}");
-    // A point at the end says that the name is whole.
+    // A trailing dot marks the name as fully qualified.
     for (domain, is_found) in [("db", true), ("db.svc.cluster.test.", true), ("db.", false)] {
         for tool in [Some(peers::etcdctl()), peer("etcd-3.7.1", "etcdctl")] {
             let Some(tool) = tool else { continue };
@@ -281,14 +280,13 @@ fn a_short_domain_is_looked_for_in_the_search_list(subject: Subject) {
     }
 }
 
-/// The members of a domain, each with a certificate for `host`; they trust its
-/// authority by a flag, or as the system does.
-fn find_by_tls_names(subject: Subject, test: &str, address: &str, host: &str, by_system: bool) {
+/// Each member has a certificate for `host`. The CA is trusted through a flag or through the system roots.
+fn find_by_tls_names(subject: Subject, test: &str, address: &str, host: &str, use_system_roots: bool) {
     let Some(mut cluster) = Cluster::prepare(&[subject; 3], &[]) else {
         return;
     };
     cluster.secure_peers();
-    let ports: Vec<u16> = (0..3).map(|place| cluster.peer_port(place)).collect();
+    let ports: Vec<u16> = (0..3).map(|member| cluster.peer_port(member)).collect();
     let records = vec![("_etcd-server-ssl._tcp.example.com".to_owned(), ports)];
     let folder = cluster.folder().to_owned();
     let Some(resolver) = name_server::start(test, address, &folder, records) else {
@@ -302,8 +300,8 @@ fn find_by_tls_names(subject: Subject, test: &str, address: &str, host: &str, by
     };
     let (cert, key, ca) = (path("member.pem"), path("member.key"), path("ca.pem"));
     let trusted_by_system = format!("SSL_CERT_FILE={ca}");
-    for place in 0..3 {
-        let url = format!("https://localhost:{}", cluster.peer_port(place));
+    for member in 0..3 {
+        let url = format!("https://localhost:{}", cluster.peer_port(member));
         let flags = [
             "--discovery-srv=example.com",
             "--initial-advertise-peer-urls",
@@ -313,31 +311,31 @@ fn find_by_tls_names(subject: Subject, test: &str, address: &str, host: &str, by
             "--peer-key-file",
             &key,
         ];
-        cluster.replace_flags(place, &flags);
+        cluster.replace_flags(member, &flags);
         let mut wrapper: Vec<&str> = resolver.iter().map(String::as_str).collect();
-        if by_system {
+        if use_system_roots {
             wrapper.extend(["env", &trusted_by_system]);
         } else {
-            cluster.add_flags(place, &["--peer-trusted-ca-file", &ca]);
+            cluster.add_flags(member, &["--peer-trusted-ca-file", &ca]);
         }
-        cluster.wrap(place, &wrapper);
+        cluster.wrap(member, &wrapper);
     }
     cluster.launch_all();
     cluster.must(&["put", "k", "v"]);
     let list = cluster.must(&["member", "list"]);
     assert_eq!(list.matches(", https://localhost:").count(), 3, "{list}");
     cluster.same_hash();
-    if !by_system {
-        // Started again they know each other.
+    if !use_system_roots {
+        // A restarted member uses the stored membership.
         cluster.restart(1);
         cluster.must_on(1, &["put", "k", "w"]);
         cluster.same_hash();
     }
 }
 
-/// Records with TLS names make https URLs, whose hosts are those in the certificates.
+/// `-ssl` records yield https URLs, whose hosts must match the certificates.
 fn members_with_tls_find_each_other_by_srv_records(subject: Subject) {
-    let test = "members_with_tls_find_each_other_by_srv_records";
+    let test = "tls_cluster_bootstraps_from_srv_records";
     let address = match subject {
         Subject::Kvorum => "127.0.53.25",
         _ => "127.0.53.26",
@@ -345,9 +343,9 @@ fn members_with_tls_find_each_other_by_srv_records(subject: Subject) {
     find_by_tls_names(subject, test, address, "localhost", false);
 }
 
-/// Where the authorities are the system's, who would sign anybody's certificate, the domain itself has to be in it.
+/// Public CAs sign certificates for anyone, so the certificate must name the discovery domain.
 fn the_domain_is_the_name_where_the_system_says_whom_to_trust(subject: Subject) {
-    let test = "the_domain_is_the_name_where_the_system_says_whom_to_trust";
+    let test = "system_roots_verify_peers_against_srv_domain";
     let address = match subject {
         Subject::Kvorum => "127.0.53.27",
         _ => "127.0.53.28",

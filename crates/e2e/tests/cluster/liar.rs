@@ -1,4 +1,4 @@
-//! A peer that speaks the protocol and means no good: too long frames, rubbish, messages of somebody else.
+//! A fake peer that sends oversized frames, garbage, and messages with the wrong sender or recipient.
 
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -12,7 +12,7 @@ use kvorum_e2e::peers::Subject;
 
 on_each_server!(a_peer_that_lies_harms_nobody);
 
-/// Ids of the two true members, once they are known.
+/// The IDs of the two real members, once known, and the number of frames sent.
 #[derive(Default)]
 struct Truth {
     members: [AtomicU64; 2],
@@ -23,7 +23,7 @@ struct Truth {
 const HEARTBEAT: u8 = 8;
 pub(crate) const SNAPSHOT: u8 = 7;
 
-/// A raft message with nothing more than its type demands, as the length and the message.
+/// Encodes a minimal raft message with a length prefix.
 pub(crate) fn message(kind: u8, term: u64, from: u64, to: u64) -> Vec<u8> {
     let mut body = vec![0x08, kind];
     for (tag, value) in [(0x10, to), (0x18, from), (0x20, term)] {
@@ -31,7 +31,7 @@ pub(crate) fn message(kind: u8, term: u64, from: u64, to: u64) -> Vec<u8> {
         varint(value, &mut body);
     }
     if kind == SNAPSHOT {
-        // Its metadata: that of the first entry.
+        // Snapshot metadata: index 1, term 1.
         body.extend([0x4a, 6, 0x12, 4, 0x10, 1, 0x18, 1]);
     }
     let mut frame = (body.len() as u64).to_be_bytes().to_vec();
@@ -47,19 +47,19 @@ fn varint(mut value: u64, out: &mut Vec<u8>) {
     out.push(value as u8);
 }
 
-/// What comes on a stream, in turn.
-fn lie(truth: &Truth, turn: usize) -> Vec<u8> {
-    let [first, second] = truth
+/// Cycles through the kinds of invalid frames.
+fn lie(state: &Truth, index: usize) -> Vec<u8> {
+    let [first, second] = state
         .members
         .each_ref()
         .map(|id| id.load(Ordering::Relaxed));
-    match turn % 7 {
-        // Longer than anything.
+    match index % 7 {
+        // Oversized.
         0 => u64::MAX.to_be_bytes().to_vec(),
         1 => [(1_u64 << 40).to_be_bytes().as_slice(), b"abc"].concat(),
-        // No message.
+        // Invalid protobuf.
         2 => [5_u64.to_be_bytes().as_slice(), b"\xff\xff\xff\xff\xff"].concat(),
-        // Of another member, of nobody, to somebody else.
+        // Wrong sender, unknown sender, wrong recipient.
         3 => message(HEARTBEAT, 1, first, second),
         4 => message(HEARTBEAT, 1, 77, first),
         5 => message(HEARTBEAT, 1, first, 78),
@@ -67,12 +67,12 @@ fn lie(truth: &Truth, turn: usize) -> Vec<u8> {
     }
 }
 
-fn answer(mut stream: TcpStream, truth: &Truth) -> std::io::Result<()> {
+fn answer(mut stream: TcpStream, state: &Truth) -> std::io::Result<()> {
     let mut head = [0; 4096];
     let length = stream.read(&mut head)?;
     let head = String::from_utf8_lossy(&head[..length]).into_owned();
     let body = if head.starts_with("GET /raft/stream/") {
-        lie(truth, truth.told.fetch_add(1, Ordering::Relaxed))
+        lie(state, state.told.fetch_add(1, Ordering::Relaxed))
     } else if head.starts_with("GET /version") {
         br#"{"etcdserver":"99.0.0","etcdcluster":"99.0.0"}"#.to_vec()
     } else {
@@ -88,27 +88,27 @@ fn a_peer_that_lies_harms_nobody(subject: Subject) {
     let Some(mut cluster) = Cluster::prepare(&[subject; 3], &[]) else {
         return;
     };
-    let truth = Arc::new(Truth::default());
-    let liar = TcpListener::bind(("127.0.0.1", cluster.peer_port(2))).expect("the port is free");
-    let told = Arc::clone(&truth);
+    let state = Arc::new(Truth::default());
+    let listener = TcpListener::bind(("127.0.0.1", cluster.peer_port(2))).expect("the port is free");
+    let peer_state = Arc::clone(&state);
     thread::spawn(move || {
-        for stream in liar.incoming().map_while(Result::ok) {
-            // Whoever hangs up hears nothing more.
-            let _ = answer(stream, &told);
+        for stream in listener.incoming().map_while(Result::ok) {
+            // The member may disconnect at any time.
+            let _ = answer(stream, &peer_state);
         }
     });
-    for place in 0..2 {
-        cluster.launch(place);
+    for member_index in 0..2 {
+        cluster.launch(member_index);
     }
-    for place in 0..2 {
-        cluster.wait_ready(place);
-        let member = cluster.standing(place).expect("it answers").member;
-        truth.members[place].store(member, Ordering::Relaxed);
+    for member_index in 0..2 {
+        cluster.wait_ready(member_index);
+        let member = cluster.standing(member_index).expect("the member reports its status").member;
+        state.members[member_index].store(member, Ordering::Relaxed);
     }
-    let from = truth.told.load(Ordering::Relaxed);
-    cluster.wait("all lies told", || {
+    let from = state.told.load(Ordering::Relaxed);
+    cluster.wait("delivery of all invalid frames", || {
         cluster.put("k", "v");
-        (truth.told.load(Ordering::Relaxed) >= from + 28).then_some(())
+        (state.told.load(Ordering::Relaxed) >= from + 28).then_some(())
     });
     cluster.same_hash();
     assert_eq!(cluster.endpoints().len(), 2);

@@ -1,4 +1,4 @@
-//! Three and more members: elections, replication, members that come and go.
+//! Multi-member clusters: elections, replication and membership changes.
 
 mod discovery;
 mod liar;

@@ -1,4 +1,4 @@
-//! Members that come and go.
+//! Membership changes.
 
 use std::thread;
 use std::time::Duration;
@@ -15,7 +15,7 @@ on_each_server!(
     a_wiped_member_is_refused_under_its_old_id
 );
 
-/// How long a line of the log may take.
+/// Timeout for a log line to appear.
 const LIMIT: Duration = Duration::from_secs(120);
 
 fn members_are_added_updated_and_removed(subject: Subject) {
@@ -24,10 +24,10 @@ fn members_are_added_updated_and_removed(subject: Subject) {
     };
     cluster.must(&["put", "k", "v"]);
     for _ in 0..2 {
-        let place = cluster.add(subject, false).expect("the binary is there");
-        cluster.launch(place);
-        cluster.wait_ready(place);
-        let read = cluster.must_on(place, &["get", "k", "--print-value-only"]);
+        let member = cluster.add(subject, false).expect("the binary is installed");
+        cluster.launch(member);
+        cluster.wait_ready(member);
+        let read = cluster.must_on(member, &["get", "k", "--print-value-only"]);
         assert_eq!(read, "v\n");
     }
     let leader = cluster.leader();
@@ -45,7 +45,7 @@ fn members_are_added_updated_and_removed(subject: Subject) {
     assert!(updated.contains("updated in cluster"), "{updated}");
     cluster.change(&["member", "update", &voter, "--peer-urls", &taken]);
 
-    // The removed member ends by itself, and again when it is started once more.
+    // The removed member exits, and exits again if it is restarted.
     let gone = (leader + 1) % 3;
     let id = cluster.id(gone);
     cluster.change(&["member", "remove", &id]);
@@ -72,7 +72,7 @@ fn learners_learn_and_are_promoted(subject: Subject) {
         return;
     };
     cluster.must(&["put", "k", "v"]);
-    let place = cluster.add(subject, true).expect("the binary is there");
+    let member_index = cluster.add(subject, true).expect("the binary is installed");
     let list = cluster.must(&["member", "list", "-w", "json"]);
     let parsed: serde_json::Value = serde_json::from_str(&list).expect("JSON");
     let members = parsed["members"].as_array().expect("members");
@@ -86,33 +86,33 @@ fn learners_learn_and_are_promoted(subject: Subject) {
     let early = "etcdserver: can only promote a learner member which is in sync with leader";
     cluster.refuses(&["member", "promote", &id], early);
 
-    cluster.launch(place);
-    cluster.wait_ready(place);
+    cluster.launch(member_index);
+    cluster.wait_ready(member_index);
     cluster.wait("learner that has caught up", || {
         let read = cluster.etcdctl_on(
-            place,
+            member_index,
             &["get", "k", "--consistency=s", "--print-value-only"],
         );
         (read.stdout == "v\n").then_some(())
     });
-    assert!(cluster.standing(place).expect("it answers").is_learner);
+    assert!(cluster.standing(member_index).expect("the member reports its status").is_learner);
     for refused in [
         &["get", "k"][..],
         &["put", "k", "w"],
         &["lease", "list"],
         &["member", "list"],
     ] {
-        let outcome = cluster.etcdctl_on(place, refused);
+        let outcome = cluster.etcdctl_on(member_index, refused);
         let text = "etcdserver: rpc not supported for learner";
         assert!(outcome.stderr.contains(text), "{refused:?}: {outcome:?}");
     }
-    // What is promoted and not told so, is so all the same.
+    // The promotion can succeed even if its response is lost.
     cluster.wait("promotion", || {
         cluster.etcdctl_on(0, &["member", "promote", &id]);
-        let standing = cluster.standing(place)?;
-        (!standing.is_learner).then_some(())
+        let status = cluster.standing(member_index)?;
+        (!status.is_learner).then_some(())
     });
-    cluster.must_on(place, &["put", "k", "by a voter"]);
+    cluster.must_on(member_index, &["put", "k", "by a voter"]);
 }
 
 fn a_wiped_member_is_refused_under_its_old_id(subject: Subject) {
@@ -128,7 +128,7 @@ fn a_wiped_member_is_refused_under_its_old_id(subject: Subject) {
     assert_eq!(status.code(), Some(1));
     cluster.put("k", "w");
 
-    // The remedy: another id in the old place. The old one never comes back.
+    // The fix is to add the member again. IDs are never reused.
     let list = cluster.must(&["member", "list"]);
     let lost = list.lines().find(|line| line.contains(", n2, "));
     let old = lost.and_then(|line| line.split(',').next());
@@ -154,11 +154,11 @@ fn changes_at_the_same_time_are_done_or_refused(subject: Subject) {
     let Some(cluster) = Cluster::start(&[subject; 3], &[]) else {
         return;
     };
-    let ids: Vec<String> = (0..3).map(|place| cluster.id(place)).collect();
+    let ids: Vec<String> = (0..3).map(|member| cluster.id(member)).collect();
     let urls: Vec<String> = (0..6)
         .map(|number| format!("http://127.0.0.1:{}", 2 + number))
         .collect();
-    // Two addresses each: its own, so that peers reach it on, and another that may be taken by then.
+    // Each update keeps the member's real URL, so that it stays reachable, and adds a contested one.
     let change = &|number: usize| {
         let own = cluster.peer_url(number % 3);
         let both = format!("{own},{}", urls[number / 2]);
@@ -181,34 +181,34 @@ fn changes_at_the_same_time_are_done_or_refused(subject: Subject) {
             .map(|it| it.join().expect("no panic"))
             .collect()
     });
-    let refused = [
+    let expected_errors = [
         "etcdserver: Peer URLs already exists",
         "etcdserver: request timed out",
         "etcdserver: too many requests",
         "etcdserver: leader changed",
-        // Official members drop a change that meets one under way, and let its caller wait.
+        // Official members drop a change while another is pending, so the caller times out.
         "context deadline exceeded",
     ];
     for outcome in &outcomes {
-        let told = refused.iter().any(|text| outcome.stderr.contains(text));
-        assert!(outcome.code == Some(0) || told, "{outcome:?}");
+        let is_expected_error = expected_errors.iter().any(|text| outcome.stderr.contains(text));
+        assert!(outcome.code == Some(0) || is_expected_error, "{outcome:?}");
     }
     assert!(
         outcomes.iter().any(|outcome| outcome.code == Some(0)),
         "{outcomes:?}"
     );
-    // All members come to the same list, with no address twice. What nobody waited for any more may be done later.
-    let list = cluster.wait("list that all members have", || {
+    // All members converge on one list without duplicate URLs. Timed-out updates may still be applied.
+    let list = cluster.wait("agreement on the member list", || {
         let lists: Vec<String> = (0..3)
-            .map(|place| cluster.must_on(place, &["member", "list"]))
+            .map(|member| cluster.must_on(member, &["member", "list"]))
             .collect();
         let first = lists.first()?.clone();
         lists.iter().all(|list| *list == first).then_some(first)
     });
     for url in &urls {
-        let named =
+        let occurrences =
             list.matches(&format!("{url},")).count() + list.matches(&format!("{url} ")).count();
-        assert!(named <= 1, "{url}: {list}");
+        assert!(occurrences <= 1, "{url}: {list}");
     }
     cluster.put("k", "v");
     cluster.same_hash();
@@ -222,7 +222,7 @@ fn a_leader_that_removes_itself_ends_and_the_others_go_on(subject: Subject) {
     let leader = cluster.leader();
     let id = cluster.id(leader);
     let command = ["member", "remove", &id];
-    // A member of ours answers before it ends; an official one may end first, so that one of the others is asked.
+    // Our leader responds before it exits. An official one may not, so use the other members too.
     let removed = match subject {
         Subject::Kvorum => cluster.wait("healthy cluster", || {
             let outcome = cluster.etcdctl_on(leader, &command);
@@ -250,23 +250,23 @@ fn a_learner_that_has_caught_up_is_promoted_when_that_is_asked_for() {
     for number in 0..20 {
         cluster.must(&["put", &format!("k{number}"), "v"]);
     }
-    let place = cluster
+    let member = cluster
         .add(Subject::Kvorum, true)
-        .expect("the binary is there");
-    // One that is not there is not promoted: the leader would lose its quorum at once.
+        .expect("the binary is installed");
+    // Promoting a learner that is not running would cost the leader its quorum.
     cluster.must(&["put", "while", "it is away"]);
     let list = cluster.must(&["member", "list"]);
     assert!(list.contains(", true"), "{list}");
-    cluster.launch(place);
-    cluster.wait_ready(place);
+    cluster.launch(member);
+    cluster.wait_ready(member);
     cluster.wait("promotion", || {
-        let standing = cluster.standing(place)?;
-        (!standing.is_learner).then_some(())
+        let status = cluster.standing(member)?;
+        (!status.is_learner).then_some(())
     });
     assert!(cluster.logs(0, "a learner that had caught up was promoted", LIMIT));
-    let page = kvorum_e2e::http::get(cluster.client_port(0), "/metrics").expect("a page");
+    let page = kvorum_e2e::http::get(cluster.client_port(0), "/metrics").expect("an HTTP response");
     let counted = "\netcd_server_learner_promote_successes 1\n";
     assert!(page.body.contains(counted), "{}", page.body);
-    cluster.must_on(place, &["put", "k", "by a voter"]);
+    cluster.must_on(member, &["put", "k", "by a voter"]);
     cluster.same_hash();
 }

@@ -1,11 +1,11 @@
-//! One cluster of official members and ours.
+//! Clusters that mix official etcd and Kvorum members.
 
 use kvorum_e2e::cluster::Cluster;
 use kvorum_e2e::peers::Subject::{Kvorum, Official371};
 use kvorum_e2e::recorder::{Load, violations};
 use serde_json::Value;
 
-/// Requests answered between two changes of the leader.
+/// Requests to complete between leader changes.
 const REQUESTS: u64 = 200;
 
 #[test]
@@ -13,27 +13,27 @@ fn official_members_and_ours_elect_replicate_and_agree() {
     let Some(mut cluster) = Cluster::start(&[Official371, Kvorum, Kvorum], &[]) else {
         return;
     };
-    // Each leads once, and each is written to while each leads.
+    // Write through every member under every leader.
     for leader in [0, 1, 2, 0] {
         cluster.have_lead(leader);
-        for place in 0..3 {
-            let key = format!("leader{leader}by{place}");
+        for member in 0..3 {
+            let key = format!("leader{leader}by{member}");
             for value in ["a", "b"] {
-                cluster.must_on(place, &["put", &key, value]);
+                cluster.must_on(member, &["put", &key, value]);
             }
-            let read = cluster.must_on((place + 1) % 3, &["get", &key, "--print-value-only"]);
+            let read = cluster.must_on((member + 1) % 3, &["get", &key, "--print-value-only"]);
             assert_eq!(read, "b\n");
         }
         cluster.same_hash();
     }
-    // A lease through a member of the other kind than the leader.
+    // Grant a lease through a Kvorum follower of an official leader.
     let granted = cluster.must_on(1, &["lease", "grant", "300"]);
-    let id = granted.split_whitespace().nth(1).expect("an id").to_owned();
-    for place in 0..3 {
-        let kept = cluster.must_on(place, &["lease", "keep-alive", "--once", &id]);
-        assert!(kept.contains("keepalived with TTL(300)"), "{place}: {kept}");
+    let id = granted.split_whitespace().nth(1).expect("an ID").to_owned();
+    for member in 0..3 {
+        let kept = cluster.must_on(member, &["lease", "keep-alive", "--once", &id]);
+        assert!(kept.contains("keepalived with TTL(300)"), "{member}: {kept}");
     }
-    // Whoever leads may die.
+    // Kill the leader repeatedly.
     for _ in 0..3 {
         let leader = cluster.leader();
         cluster.kill(leader);
@@ -45,24 +45,24 @@ fn official_members_and_ours_elect_replicate_and_agree() {
     assert_eq!(health.matches("is healthy").count(), 3, "{health}");
 }
 
-/// Has all members tell their hash of one revision while writes go on, and holds them against each other.
+/// Compares all members' hashes at one revision while writes continue.
 fn agree_in_motion(cluster: &Cluster) {
     cluster.wait("hashes of one revision", || {
         let revision = cluster.standing(0)?.revision.to_string();
-        let told = cluster.etcdctl(&["endpoint", "hashkv", "--rev", &revision, "-w", "json"]);
-        // Who has not come so far yet refuses, and so does who has compacted it meanwhile.
-        let told: Value = serde_json::from_str(&told.stdout).ok()?;
-        let told: Vec<&Value> = told.as_array()?.iter().map(|it| &it["HashKV"]).collect();
+        let output = cluster.etcdctl(&["endpoint", "hashkv", "--rev", &revision, "-w", "json"]);
+        // A member fails the request if it has not reached the revision or has already compacted it.
+        let output: Value = serde_json::from_str(&output.stdout).ok()?;
+        let output: Vec<&Value> = output.as_array()?.iter().map(|it| &it["HashKV"]).collect();
         let compacted = |it: &Value| it["compact_revision"].as_i64();
-        let comparable = told.iter().all(|it| compacted(it) == compacted(told[0]));
-        if told.len() < cluster.size() || !comparable {
+        let comparable = output.iter().all(|it| compacted(it) == compacted(output[0]));
+        if output.len() < cluster.size() || !comparable {
             return None;
         }
-        let hashes: Vec<_> = told.iter().map(|it| it["hash"].as_u64()).collect();
-        assert!(hashes[0].is_some(), "{told:?}");
+        let hashes: Vec<_> = output.iter().map(|it| it["hash"].as_u64()).collect();
+        assert!(hashes[0].is_some(), "{output:?}");
         assert!(
             hashes.iter().all(|it| *it == hashes[0]),
-            "{revision}: {told:?}"
+            "{revision}: {output:?}"
         );
         Some(())
     });
@@ -73,12 +73,12 @@ fn official_members_and_ours_agree_under_load() {
     let Some(cluster) = Cluster::start(&[Official371, Kvorum, Kvorum], &[]) else {
         return;
     };
-    let addresses: Vec<_> = (0..3).map(|place| cluster.client_address(place)).collect();
+    let addresses: Vec<_> = (0..3).map(|member| cluster.client_address(member)).collect();
     let load = Load::start_on(&addresses, 1);
     for leader in [0, 1, 2, 0] {
         cluster.have_lead(leader);
         let goal = load.answered() + REQUESTS;
-        cluster.wait("answers", || (load.answered() >= goal).then_some(()));
+        cluster.wait("responses", || (load.answered() >= goal).then_some(()));
         agree_in_motion(&cluster);
     }
     let found = violations(&load.finish());

@@ -1,5 +1,5 @@
-//! Frames on the peer port that claim to be longer than anything is: in what a peer streams, in a message of its own, and
-//! before a state. And frames that claim the most that is allowed, and then do not come.
+//! Oversized length prefixes on the peer port: in streams, posted messages and snapshot headers. Also frames
+//! that announce the maximum length and are then truncated.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -17,15 +17,14 @@ use crate::port::{answered, ask, ids};
 
 on_each_server!(frames_that_are_too_long_bring_no_member_down);
 
-/// Longest message of a stream, and longest one before a state, in bytes.
+/// Size limits of a stream message and of the message that precedes a snapshot.
 const MESSAGE_BYTES_MAX: u64 = 512 << 20;
 const HEAD_BYTES_MAX: u64 = 64 << 20;
-/// What a member may need at most while it refuses all that, in KiB: less than one frame says that it has.
+/// Allowed growth of a member's peak memory. Less than the announced size of one frame.
 const MEMORY_KIB_MAX: u64 = 128 << 10;
 
-/// The most memory that a process had so far, in KiB.
 fn memory_peak(pid: u32) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("the process is running");
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     let number = line.and_then(|line| line.split_whitespace().next());
     number.and_then(|it| it.parse().ok()).expect("a number")
@@ -35,7 +34,6 @@ fn length(bytes: u64) -> Vec<u8> {
     bytes.to_be_bytes().to_vec()
 }
 
-/// What comes on a stream of messages, in turn.
 fn messages() -> Vec<Vec<u8>> {
     vec![
         length(u64::MAX),
@@ -45,8 +43,8 @@ fn messages() -> Vec<Vec<u8>> {
     ]
 }
 
-/// The same on a stream of appends. Official members believe any length there, and end when they have no room for it:
-/// they hear that the link lives.
+/// Official members trust any length on the append stream and crash allocating it, so they only get a link
+/// heartbeat.
 fn appends(subject: Subject) -> Vec<Vec<u8>> {
     if subject != Subject::Kvorum {
         return vec![vec![0]];
@@ -63,7 +61,7 @@ fn appends(subject: Subject) -> Vec<Vec<u8>> {
     whole.chain(short).collect()
 }
 
-/// A peer that answers whoever asks for its streams with such frames. Dropped: its port is free again.
+/// A fake peer that serves oversized frames on its streams. Dropping it frees the port.
 struct Boaster {
     port: u16,
     state: Arc<State>,
@@ -73,7 +71,7 @@ struct Boaster {
 struct State {
     messages: Vec<Vec<u8>>,
     appends: Vec<Vec<u8>>,
-    /// How many of each were sent.
+    /// Counts for the message stream and the append stream.
     told: [AtomicUsize; 2],
     is_over: AtomicBool,
 }
@@ -87,14 +85,14 @@ impl Boaster {
             told: [const { AtomicUsize::new(0) }; 2],
             is_over: AtomicBool::new(false),
         });
-        let own = Arc::clone(&state);
+        let thread_state = Arc::clone(&state);
         let thread = thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
-                if own.is_over.load(Ordering::Relaxed) {
+                if thread_state.is_over.load(Ordering::Relaxed) {
                     break;
                 }
-                // Whoever hangs up hears nothing more.
-                let _ = own.answer(stream);
+                // The member may disconnect at any time.
+                let _ = thread_state.answer(stream);
             }
         });
         Self {
@@ -104,10 +102,9 @@ impl Boaster {
         }
     }
 
-    /// Whether everything was told so many times.
     fn has_told_all(&self, times: usize) -> bool {
-        let told = |kind: usize| self.state.told[kind].load(Ordering::Relaxed);
-        told(0) >= times * self.state.messages.len() && told(1) >= times * self.state.appends.len()
+        let sent = |kind: usize| self.state.told[kind].load(Ordering::Relaxed);
+        sent(0) >= times * self.state.messages.len() && sent(1) >= times * self.state.appends.len()
     }
 }
 
@@ -118,8 +115,8 @@ impl State {
         let length = stream.read(&mut head)?;
         let head = String::from_utf8_lossy(&head[..length]).into_owned();
         let next = |kind: usize, frames: &[Vec<u8>]| {
-            let turn = self.told[kind].fetch_add(1, Ordering::Relaxed);
-            frames[turn % frames.len()].clone()
+            let index = self.told[kind].fetch_add(1, Ordering::Relaxed);
+            frames[index % frames.len()].clone()
         };
         let body = if head.starts_with("GET /raft/stream/message/") {
             next(0, &self.messages)
@@ -138,33 +135,33 @@ impl State {
 impl Drop for Boaster {
     fn drop(&mut self) {
         self.state.is_over.store(true, Ordering::Relaxed);
-        // Somebody has to knock for it to see that.
+        // Unblock `accept` so that the thread sees the flag.
         let _ = TcpStream::connect(("127.0.0.1", self.port));
         if let Some(thread) = self.thread.take() {
-            thread.join().expect("it does not panic");
+            thread.join().expect("the thread does not panic");
         }
     }
 }
 
-/// What a member says to a message that is announced and does not come: status and body.
+/// Returns the status and body of the response.
 fn announce(port: u16, headers: &[(&str, &str)], announced: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("the peer port is open");
     let limit = Some(Duration::from_secs(60));
-    stream.set_read_timeout(limit).expect("a limit");
+    stream.set_read_timeout(limit).expect("the timeout is set");
     let mut head = "POST /raft HTTP/1.1\r\nHost: x\r\nConnection: close\r\n".to_owned();
     for (name, value) in headers {
         head.push_str(&format!("{name}: {value}\r\n"));
     }
     head.push_str(announced);
-    stream.write_all(head.as_bytes()).expect("it reads");
-    stream.shutdown(Shutdown::Write).expect("it is open");
+    stream.write_all(head.as_bytes()).expect("the request is sent");
+    stream.shutdown(Shutdown::Write).expect("the stream is open");
     answered(&mut stream)
 }
 
-/// Sends them by requests. Each member tells what is wrong, in the words of etcd.
-fn post(cluster: &Cluster, subject: Subject, place: usize) {
-    let (cluster_id, _) = ids(cluster, place);
-    let port = cluster.peer_port(place);
+/// Expects etcd's error messages.
+fn post(cluster: &Cluster, subject: Subject, member: usize) {
+    let (cluster_id, _) = ids(cluster, member);
+    let port = cluster.peer_port(member);
     let headers = [
         ("X-Server-Version", "3.7.1"),
         ("X-Min-Cluster-Version", "3.0.0"),
@@ -174,23 +171,23 @@ fn post(cluster: &Cluster, subject: Subject, place: usize) {
         "Content-Length: 1099511627776\r\n\r\nabc",
         "Transfer-Encoding: chunked\r\n\r\nfffffffffffffff\r\nabc",
     ] {
-        let told = announce(port, &headers, announced);
+        let response = announce(port, &headers, announced);
         let expected = (400, "error reading raft message".to_owned());
-        assert_eq!(told, expected, "{announced}");
+        assert_eq!(response, expected, "{announced}");
     }
     let too_long = "failed to decode raft message (rafthttp: error limit exceeded)";
     let missing = "failed to decode raft message (unexpected EOF)";
-    let state = |path: &str, bytes: u64, expected: &str| {
+    let check_snapshot = |path: &str, bytes: u64, expected: &str| {
         let body = [length(bytes).as_slice(), b"abc"].concat();
-        let told = ask(port, "POST", path, &headers, &body);
-        assert_eq!(told, (400, expected.to_owned()), "{path}: {bytes}");
+        let response = ask(port, "POST", path, &headers, &body);
+        assert_eq!(response, (400, expected.to_owned()), "{path}: {bytes}");
     };
     let paths = ["/raft/snapshot", "/kvorum/snapshot"];
     let official = subject != Subject::Kvorum;
     for path in &paths[..if official { 1 } else { 2 }] {
-        state(path, u64::MAX, too_long);
-        state(path, HEAD_BYTES_MAX + 1, too_long);
-        state(path, HEAD_BYTES_MAX, missing);
+        check_snapshot(path, u64::MAX, too_long);
+        check_snapshot(path, HEAD_BYTES_MAX + 1, too_long);
+        check_snapshot(path, HEAD_BYTES_MAX, missing);
     }
 }
 
@@ -199,26 +196,26 @@ fn frames_that_are_too_long_bring_no_member_down(subject: Subject) {
         return;
     };
     cluster.put("k", "v");
-    let before = [0, 1].map(|place| memory_peak(cluster.pid(place)));
-    for place in 0..3 {
-        post(&cluster, subject, place);
+    let before = [0, 1].map(|member| memory_peak(cluster.pid(member)));
+    for member in 0..3 {
+        post(&cluster, subject, member);
     }
     cluster.put("after", "requests");
 
-    // The third is away, and somebody else at its port: both others ask there for its streams.
+    // Replace the third member with the fake peer. The other two request streams from it.
     cluster.kill(2);
-    let boaster = Boaster::listen(cluster.peer_port(2), subject);
+    let fake_peer = Boaster::listen(cluster.peer_port(2), subject);
     cluster.wait("all frames sent", || {
         cluster.put("beside", "streams");
-        boaster.has_told_all(4).then_some(())
+        fake_peer.has_told_all(4).then_some(())
     });
-    drop(boaster);
-    for (place, before) in before.into_iter().enumerate() {
-        let more = memory_peak(cluster.pid(place)) - before;
-        eprintln!("{subject:?}: member {place} needed {more} KiB for that");
-        // Official members make room for what is announced.
-        let bounded = more < MEMORY_KIB_MAX || subject != Subject::Kvorum;
-        assert!(bounded, "member {place} took {more} KiB for it");
+    drop(fake_peer);
+    for (member, before) in before.into_iter().enumerate() {
+        let growth = memory_peak(cluster.pid(member)) - before;
+        eprintln!("{subject:?}: peak memory of member {member} grew by {growth} KiB");
+        // Official members allocate the announced length.
+        let bounded = growth < MEMORY_KIB_MAX || subject != Subject::Kvorum;
+        assert!(bounded, "peak memory of member {member} grew by {growth} KiB");
     }
     cluster.launch(2);
     cluster.wait_ready(2);

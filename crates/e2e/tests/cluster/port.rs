@@ -1,4 +1,4 @@
-//! The peer port: what it answers, what it refuses, and what nobody may bring it down with.
+//! The peer port: responses, error messages and handling of invalid input.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -16,7 +16,7 @@ on_each_server!(
     peers_show_in_the_metrics
 );
 
-/// Sends a request and returns status and body. The connection ends with the answer.
+/// Sends one request on a new connection. Returns the status and body.
 pub(crate) fn ask(
     port: u16,
     method: &str,
@@ -26,25 +26,25 @@ pub(crate) fn ask(
 ) -> (u16, String) {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("the peer port is open");
     let limit = Some(Duration::from_secs(60));
-    stream.set_read_timeout(limit).expect("a limit");
+    stream.set_read_timeout(limit).expect("the timeout is set");
     let mut head = format!("{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n");
     for (name, value) in headers {
         head.push_str(&format!("{name}: {value}\r\n"));
     }
     head.push_str(&format!("Content-Length: {}\r\n\r\n", body.len()));
-    stream.write_all(head.as_bytes()).expect("it reads");
-    // A refusal may come before the whole body is read.
+    stream.write_all(head.as_bytes()).expect("the request is sent");
+    // The server may reject the request before reading the whole body.
     let _ = stream.write_all(body);
     answered(&mut stream)
 }
 
-/// Status and body of what comes until the connection ends.
+/// Reads until the connection closes. Returns the status and body.
 pub(crate) fn answered(stream: &mut TcpStream) -> (u16, String) {
-    let mut answer = Vec::new();
-    let _ = stream.read_to_end(&mut answer);
-    let answer = String::from_utf8_lossy(&answer).into_owned();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
-    // Official members send some answers in one chunk.
+    let mut response = Vec::new();
+    let _ = stream.read_to_end(&mut response);
+    let response = String::from_utf8_lossy(&response).into_owned();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
+    // Official members send some responses as a single HTTP chunk.
     let body = match body.split_once("\r\n") {
         Some((_, rest)) if head.contains("chunked") => rest.trim_end_matches("0\r\n\r\n"),
         _ => body,
@@ -53,12 +53,12 @@ pub(crate) fn answered(stream: &mut TcpStream) -> (u16, String) {
     (status.unwrap_or(0), body.trim().to_owned())
 }
 
-/// The ids of the cluster and of a member, as its peers name them.
-pub(crate) fn ids(cluster: &Cluster, place: usize) -> (String, String) {
-    let told = cluster.must_on(place, &["endpoint", "status", "-w", "json"]);
-    let parsed: serde_json::Value = serde_json::from_str(&told).expect("JSON");
+/// Returns both IDs in hex, as in peer headers.
+pub(crate) fn ids(cluster: &Cluster, member: usize) -> (String, String) {
+    let output = cluster.must_on(member, &["endpoint", "status", "-w", "json"]);
+    let parsed: serde_json::Value = serde_json::from_str(&output).expect("JSON");
     let header = &parsed[0]["Status"]["header"];
-    let hex = |name: &str| format!("{:x}", header[name].as_u64().expect("an id"));
+    let hex = |name: &str| format!("{:x}", header[name].as_u64().expect("an ID"));
     (hex("cluster_id"), hex("member_id"))
 }
 
@@ -70,9 +70,9 @@ fn what_is_not_for_this_member_is_refused_with_the_words_of_etcd(subject: Subjec
     let (_, other) = ids(&cluster, 1);
     let port = cluster.peer_port(0);
     let version = ("X-Server-Version", "3.7.1");
-    let least = ("X-Min-Cluster-Version", "3.0.0");
-    let of_cluster = ("X-Etcd-Cluster-ID", cluster_id.as_str());
-    let good = [version, least, of_cluster, ("X-Raft-To", own.as_str())];
+    let min_version = ("X-Min-Cluster-Version", "3.0.0");
+    let cluster_header = ("X-Etcd-Cluster-ID", cluster_id.as_str());
+    let good = [version, min_version, cluster_header, ("X-Raft-To", own.as_str())];
     let streams = "/raft/stream/message";
     let check = |method: &str,
                  path: &str,
@@ -80,9 +80,9 @@ fn what_is_not_for_this_member_is_refused_with_the_words_of_etcd(subject: Subjec
                  body: &[u8],
                  status: u16,
                  text: &str| {
-        let told = ask(port, method, path, headers, body);
+        let response = ask(port, method, path, headers, body);
         assert_eq!(
-            told,
+            response,
             (status, text.to_owned()),
             "{method} {path} {headers:?}"
         );
@@ -92,7 +92,7 @@ fn what_is_not_for_this_member_is_refused_with_the_words_of_etcd(subject: Subjec
     check(
         "GET",
         &from_other,
-        &[of_cluster],
+        &[cluster_header],
         b"",
         412,
         "incompatible version",
@@ -100,7 +100,7 @@ fn what_is_not_for_this_member_is_refused_with_the_words_of_etcd(subject: Subjec
     check(
         "GET",
         &from_other,
-        &[version, ("X-Min-Cluster-Version", "9.0.0"), of_cluster],
+        &[version, ("X-Min-Cluster-Version", "9.0.0"), cluster_header],
         b"",
         412,
         "incompatible version",
@@ -108,7 +108,7 @@ fn what_is_not_for_this_member_is_refused_with_the_words_of_etcd(subject: Subjec
     check(
         "GET",
         &from_other,
-        &[("X-Server-Version", "2.3.0"), least, of_cluster],
+        &[("X-Server-Version", "2.3.0"), min_version, cluster_header],
         b"",
         412,
         "incompatible version",
@@ -116,7 +116,7 @@ fn what_is_not_for_this_member_is_refused_with_the_words_of_etcd(subject: Subjec
     check(
         "GET",
         &from_other,
-        &[version, least, ("X-Etcd-Cluster-ID", "1")],
+        &[version, min_version, ("X-Etcd-Cluster-ID", "1")],
         b"",
         412,
         "cluster ID mismatch",
@@ -148,7 +148,7 @@ fn what_is_not_for_this_member_is_refused_with_the_words_of_etcd(subject: Subjec
     check(
         "GET",
         &from_other,
-        &[version, least, of_cluster, ("X-Raft-To", "1")],
+        &[version, min_version, cluster_header, ("X-Raft-To", "1")],
         b"",
         412,
         "to field mismatch",
@@ -158,7 +158,7 @@ fn what_is_not_for_this_member_is_refused_with_the_words_of_etcd(subject: Subjec
     check(
         "POST",
         "/raft",
-        &[version, least, ("X-Etcd-Cluster-ID", "1")],
+        &[version, min_version, ("X-Etcd-Cluster-ID", "1")],
         b"",
         412,
         "cluster ID mismatch",
@@ -217,17 +217,17 @@ fn rubbish_brings_no_member_down(subject: Subject) {
         return;
     };
     let (cluster_id, own) = ids(&cluster, 0);
-    let own = u64::from_str_radix(&own, 16).expect("an id");
+    let own = u64::from_str_radix(&own, 16).expect("an ID");
     let (_, other) = ids(&cluster, 1);
-    let other = u64::from_str_radix(&other, 16).expect("an id");
+    let other = u64::from_str_radix(&other, 16).expect("an ID");
     let port = cluster.peer_port(0);
     let headers = [
         ("X-Server-Version", "3.7.1"),
         ("X-Min-Cluster-Version", "3.0.0"),
         ("X-Etcd-Cluster-ID", cluster_id.as_str()),
     ];
-    // A message of each type there is and of some that there are not, from a member and from nobody, at terms and
-    // indexes far away. Terms stay low: a high one is a vote of no confidence that official members believe.
+    // Send known and unknown message types from valid and invalid senders, with extreme indexes. Terms stay
+    // low because official members step down on a higher term.
     for kind in (0..30).filter(|kind| subject == Subject::Kvorum || *kind < 3) {
         for from in [other, 0, 77] {
             for index in [0, u64::MAX >> 1] {
@@ -263,7 +263,7 @@ fn rubbish_brings_no_member_down(subject: Subject) {
     assert!(!health.contains("unhealthy"), "{health}");
 }
 
-/// The beginning of a state of the cluster, from another member for this one.
+/// Returns the HTTP headers and raft message of a snapshot transfer, without the data.
 fn beginning_of_a_state(from: u64, to: u64, cluster: &str, term: u64) -> Vec<u8> {
     let message = raftpb::Message {
         r#type: Some(raftpb::MessageType::MsgSnap as i32),
@@ -292,7 +292,7 @@ fn beginning_of_a_state(from: u64, to: u64, cluster: &str, term: u64) -> Vec<u8>
     bytes
 }
 
-/// A state may be large: one of an earlier term is not even written beside the first.
+/// Snapshots can be large, so one from an earlier term is rejected before it is written.
 #[test]
 fn one_state_is_received_at_a_time() {
     let Some(cluster) = Cluster::start(&[Subject::Kvorum; 2], &[]) else {
@@ -300,19 +300,19 @@ fn one_state_is_received_at_a_time() {
     };
     let (cluster_id, own) = ids(&cluster, 0);
     let (_, other) = ids(&cluster, 1);
-    let id = |hex: &str| u64::from_str_radix(hex, 16).expect("an id");
+    let id = |hex: &str| u64::from_str_radix(hex, 16).expect("an ID");
     let begin = |term| {
         let bytes = beginning_of_a_state(id(&other), id(&own), &cluster_id, term);
         let stream = TcpStream::connect(("127.0.0.1", cluster.peer_port(0)));
         let mut stream = stream.expect("the peer port is open");
-        stream.write_all(&bytes).expect("it reads");
+        stream.write_all(&bytes).expect("the request is sent");
         stream
     };
     let wait_for = |what: &str, count: u32| {
         let line = format!("etcd_network_snapshot_receive_{what}{{From=\"{other}\"}} {count}");
         cluster.wait(&line, || {
             let page = kvorum_e2e::http::get(cluster.client_port(0), "/metrics");
-            let body = page.expect("a page").body;
+            let body = page.expect("an HTTP response").body;
             body.lines().any(|it| it == line).then_some(())
         });
     };
@@ -321,12 +321,12 @@ fn one_state_is_received_at_a_time() {
     let mut refusal = [0; 4096];
     let mut second = begin(1);
     let limit = Some(Duration::from_secs(60));
-    second.set_read_timeout(limit).expect("a limit");
-    let length = second.read(&mut refusal).expect("an answer");
+    second.set_read_timeout(limit).expect("the timeout is set");
+    let length = second.read(&mut refusal).expect("a response");
     let refusal = String::from_utf8_lossy(&refusal[..length]);
     assert!(refusal.starts_with("HTTP/1.1 500 "), "{refusal}");
     wait_for("inflights_total", 1);
-    // Who gives up makes room for the next.
+    // An aborted transfer frees the slot.
     drop((first, second));
     wait_for("failures", 1);
     wait_for("inflights_total", 0);
@@ -336,7 +336,7 @@ fn one_state_is_received_at_a_time() {
     cluster.same_hash();
 }
 
-/// Files of a state that are none, are cut short or are not those of the entry that was announced.
+/// Covers bad magic, a newer format, truncation, an oversized chunk and a bad checksum.
 #[test]
 fn what_is_no_state_is_refused_on_the_peer_port() {
     let Some(cluster) = Cluster::start(&[Subject::Kvorum; 2], &[]) else {
@@ -344,13 +344,13 @@ fn what_is_no_state_is_refused_on_the_peer_port() {
     };
     let (cluster_id, own) = ids(&cluster, 0);
     let (_, other) = ids(&cluster, 1);
-    let id = |hex: &str| u64::from_str_radix(hex, 16).expect("an id");
+    let id = |hex: &str| u64::from_str_radix(hex, 16).expect("an ID");
     let head = beginning_of_a_state(id(&other), id(&own), &cluster_id, 2);
     let head = String::from_utf8_lossy(&head).into_owned();
     let headers_end = head.find("\r\n\r\n").expect("headers") + 4;
     let message =
         beginning_of_a_state(id(&other), id(&own), &cluster_id, 2)[headers_end..].to_vec();
-    for (state, told) in [
+    for (snapshot, expected_error) in [
         (
             &b"what is this?"[..],
             "failed to save KV snapshot (not a state)",
@@ -369,18 +369,18 @@ fn what_is_no_state_is_refused_on_the_peer_port() {
             "(checksum is ",
         ),
     ] {
-        let body = [&message[..], state].concat();
+        let body = [&message[..], snapshot].concat();
         let headers = head[..headers_end]
             .replace("/raft/snapshot", "/kvorum/snapshot")
             .replace("1000000", &body.len().to_string());
         let stream = TcpStream::connect(("127.0.0.1", cluster.peer_port(0)));
         let mut stream = stream.expect("the peer port is open");
-        stream.write_all(headers.as_bytes()).expect("it reads");
-        stream.write_all(&body).expect("it reads");
-        let mut answer = String::new();
-        let _ = stream.read_to_string(&mut answer);
-        assert!(answer.starts_with("HTTP/1.1 500 "), "{answer}");
-        assert!(answer.contains(told), "{told}: {answer}");
+        stream.write_all(headers.as_bytes()).expect("the request is sent");
+        stream.write_all(&body).expect("the request is sent");
+        let mut response = String::new();
+        let _ = stream.read_to_string(&mut response);
+        assert!(response.starts_with("HTTP/1.1 500 "), "{response}");
+        assert!(response.contains(expected_error), "{expected_error}: {response}");
     }
     cluster.put("k", "v");
     cluster.same_hash();
@@ -399,14 +399,14 @@ fn peers_show_in_the_metrics(subject: Subject) {
         return;
     };
     cluster.must(&["put", "k", "v"]);
-    // Two followers have nothing to say to each other.
+    // Followers exchange no messages, so check a follower's link to the leader.
     let leader = cluster.leader();
-    let place = (leader + 1) % 3;
-    let (_, own) = ids(&cluster, place);
+    let member = (leader + 1) % 3;
+    let (_, own) = ids(&cluster, member);
     let (_, other) = ids(&cluster, leader);
     let page = |cluster: &Cluster| {
-        let page = kvorum_e2e::http::get(cluster.client_port(place), "/metrics");
-        page.expect("a page").body
+        let page = kvorum_e2e::http::get(cluster.client_port(member), "/metrics");
+        page.expect("an HTTP response").body
     };
     let wait_for = |cluster: &Cluster, line: &str| {
         cluster.wait(line, || {

@@ -1,4 +1,4 @@
-//! Two of three members are lost for good, and the third goes on alone (`--force-new-cluster`).
+//! Recovery with `--force-new-cluster` after two of three members are permanently lost.
 
 use std::fs;
 use std::path::Path;
@@ -10,16 +10,16 @@ use kvorum_e2e::peers::Subject;
 
 on_each_server!(a_survivor_goes_on_with_its_data_and_grows_again);
 
-/// How long a line of the log may take.
+/// Timeout for a log line to appear.
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// Has a member start alone on its data.
-fn force(cluster: &mut Cluster, place: usize) {
-    cluster.replace_flags(place, &["--force-new-cluster"]);
-    cluster.launch(place);
+fn force(cluster: &mut Cluster, member: usize) {
+    cluster.replace_flags(member, &["--force-new-cluster"]);
+    cluster.launch(member);
 }
 
-/// What nobody has written down as committed yet is dropped: with one more entry at the survivor those before it are.
+/// Recovery drops entries beyond the persisted commit index. One more put makes the survivor persist the
+/// commit of all earlier entries.
 fn put_last(cluster: &Cluster) {
     cluster.must(&["put", "last", "v"]);
     cluster.wait("last put at the survivor", || {
@@ -28,11 +28,10 @@ fn put_last(cluster: &Cluster) {
     });
 }
 
-/// The hash of the store as of a revision.
 fn hash_at(cluster: &Cluster, revision: i64) -> u64 {
     let revision = revision.to_string();
-    let told = cluster.must(&["endpoint", "hashkv", "--rev", &revision, "-w", "json"]);
-    let parsed: serde_json::Value = serde_json::from_str(&told).expect("JSON");
+    let output = cluster.must(&["endpoint", "hashkv", "--rev", &revision, "-w", "json"]);
+    let parsed: serde_json::Value = serde_json::from_str(&output).expect("JSON");
     parsed[0]["HashKV"]["hash"].as_u64().expect("a hash")
 }
 
@@ -40,21 +39,21 @@ fn members(cluster: &Cluster) -> usize {
     cluster.must(&["member", "list"]).lines().count()
 }
 
-/// Adds a member to those in `list`, and waits until it serves.
+/// `list` holds the indexes of the current members. Returns the new member's index once it is ready.
 fn grow(cluster: &mut Cluster, subject: Subject, list: &[usize]) -> usize {
-    let place = cluster.add(subject, false).expect("the binary is there");
-    let named = list.iter().chain([&place]);
-    let named = named.map(|&place| format!("n{place}={}", cluster.peer_url(place)));
-    let named = named.collect::<Vec<_>>().join(",");
+    let member = cluster.add(subject, false).expect("the binary is installed");
+    let initial_cluster = list.iter().chain([&member]);
+    let initial_cluster = initial_cluster.map(|&member| format!("n{member}={}", cluster.peer_url(member)));
+    let initial_cluster = initial_cluster.collect::<Vec<_>>().join(",");
     let existing = [
         "--initial-cluster",
-        &named,
+        &initial_cluster,
         "--initial-cluster-state=existing",
     ];
-    cluster.replace_flags(place, &existing);
-    cluster.launch(place);
-    cluster.wait_ready(place);
-    place
+    cluster.replace_flags(member, &existing);
+    cluster.launch(member);
+    cluster.wait_ready(member);
+    member
 }
 
 fn a_survivor_goes_on_with_its_data_and_grows_again(subject: Subject) {
@@ -62,7 +61,7 @@ fn a_survivor_goes_on_with_its_data_and_grows_again(subject: Subject) {
         return;
     };
     let granted = cluster.must(&["lease", "grant", "300"]);
-    let lease = granted.split_whitespace().nth(1).expect("an id").to_owned();
+    let lease = granted.split_whitespace().nth(1).expect("an ID").to_owned();
     cluster.must(&["put", "leased", "v", "--lease", &lease]);
     for number in 0..20 {
         cluster.must_on(number % 3, &["put", &format!("k{number}"), "v"]);
@@ -70,8 +69,8 @@ fn a_survivor_goes_on_with_its_data_and_grows_again(subject: Subject) {
     let (hash, revision) = cluster.same_hash();
     put_last(&cluster);
     let id = cluster.id(0);
-    for place in 0..3 {
-        cluster.kill(place);
+    for member in 0..3 {
+        cluster.kill(member);
     }
     cluster.wipe(2);
 
@@ -80,17 +79,17 @@ fn a_survivor_goes_on_with_its_data_and_grows_again(subject: Subject) {
     assert!(cluster.logs(0, "forcing restart member", LIMIT));
     assert_eq!((members(&cluster), cluster.id(0)), (1, id));
     assert_eq!(hash_at(&cluster, revision), hash);
-    let told = cluster.must(&["lease", "timetolive", &lease, "--keys"]);
-    assert!(told.contains("attached keys([leased])"), "{told}");
+    let output = cluster.must(&["lease", "timetolive", &lease, "--keys"]);
+    assert!(output.contains("attached keys([leased])"), "{output}");
     cluster.must(&["put", "alone", "v"]);
 
-    // It stays alone without the flag.
+    // The new membership persists without the flag.
     cluster.replace_flags(0, &[]);
     cluster.restart(0);
     assert_eq!(members(&cluster), 1);
     cluster.must(&["put", "alone", "again"]);
 
-    // One of the two is found after all: it is told that it does not belong here any more.
+    // A lost member that returns is rejected as removed.
     cluster.launch(1);
     let removed = "the member has been permanently removed from the cluster";
     assert!(cluster.logs(1, removed, LIMIT));
@@ -107,8 +106,8 @@ fn a_survivor_goes_on_with_its_data_and_grows_again(subject: Subject) {
 }
 
 fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).expect("a folder");
-    for entry in fs::read_dir(from).expect("a folder") {
+    fs::create_dir_all(to).expect("a directory");
+    for entry in fs::read_dir(from).expect("a directory") {
         let path = entry.expect("an entry").path();
         let target = to.join(path.file_name().expect("a name"));
         if path.is_dir() {
@@ -129,12 +128,12 @@ fn a_rescue_that_is_killed_is_not_begun_or_is_done() {
     }
     cluster.same_hash();
     put_last(&cluster);
-    for place in 0..3 {
-        cluster.kill(place);
+    for member in 0..3 {
+        cluster.kill(member);
     }
-    let kept = cluster.folder().join("kept");
-    copy(&cluster.data_directory(0), &kept);
-    // Each start ends at one of these lines of its log.
+    let backup = cluster.folder().join("kept");
+    copy(&cluster.data_directory(0), &backup);
+    // Kill the member at each of these log lines.
     for line in [
         "starting an etcd server",
         "forcing restart member",
@@ -142,18 +141,18 @@ fn a_rescue_that_is_killed_is_not_begun_or_is_done() {
         "published local member to cluster through raft",
     ] {
         fs::remove_dir_all(cluster.data_directory(0)).expect("data to remove");
-        copy(&kept, &cluster.data_directory(0));
+        copy(&backup, &cluster.data_directory(0));
         force(&mut cluster, 0);
         assert!(cluster.logs(0, line, LIMIT), "{line}");
         cluster.kill(0);
-        // Once more, as the operator's script would.
+        // Retry, as an operator's script would.
         cluster.launch(0);
         cluster.wait_ready(0);
         assert_eq!(members(&cluster), 1, "{line}");
         let count = cluster.must(&["get", "k", "--prefix", "--keys-only"]);
         assert_eq!(count.split_whitespace().count(), 20, "{line}");
         cluster.must(&["put", "alone", line]);
-        // The flag left standing loses nothing.
+        // Leaving the flag set loses no data.
         cluster.kill(0);
         cluster.launch(0);
         cluster.wait_ready(0);

@@ -1,4 +1,4 @@
-//! Members that speak TLS with each other.
+//! TLS between members.
 
 use std::fs;
 use std::net::TcpStream;
@@ -23,17 +23,16 @@ on_each_server!(
     versions_and_cipher_suites_have_to_meet
 );
 
-/// How long a line of the log may take.
+/// Timeout for a log line to appear.
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// What a member says of a caller that it does not let in.
 const REJECTED: &str = "rejected connection on peer endpoint";
 
-/// How a member says that the caller is gone.
+/// Errors that mean the peer disconnected on its own.
 const LEFT: [&str; 3] = ["os error", "broken pipe", "connection reset"];
 
-/// Has each member show the certificate in `CERTIFICATE.pem` and demand one of `AUTHORITY.pem`.
-fn give(cluster: &mut Cluster, place: usize, certificate: &str, authority: &str) {
+/// The member presents `CERTIFICATE.pem` and requires peer certificates signed by `AUTHORITY.pem`.
+fn give(cluster: &mut Cluster, member: usize, certificate: &str, authority: &str) {
     let path = |name: &str| {
         let path = cluster.folder().join(name);
         path.to_str().expect("a path in UTF-8").to_owned()
@@ -52,55 +51,55 @@ fn give(cluster: &mut Cluster, place: usize, certificate: &str, authority: &str)
         &authority,
         "--peer-client-cert-auth",
     ];
-    cluster.add_flags(place, &flags);
+    cluster.add_flags(member, &flags);
 }
 
-/// Three members, each with a certificate of one authority, `ca.pem`, in `nN.pem`.
+/// Prepares three members with certificates `n0.pem` to `n2.pem`, signed by `ca.pem`.
 fn prepare(subjects: [Subject; 3], flags: &[&str]) -> Option<(Cluster, Authority)> {
     let mut cluster = Cluster::prepare(&subjects, flags)?;
     cluster.secure_peers();
     let authority = Authority::new(cluster.folder(), "ca");
-    for place in 0..3 {
-        let name = format!("n{place}");
+    for member in 0..3 {
+        let name = format!("n{member}");
         authority.issue(&name, &name, &["127.0.0.1", "localhost"]);
-        give(&mut cluster, place, &name, "ca");
+        give(&mut cluster, member, &name, "ca");
     }
     Some((cluster, authority))
 }
 
 /// Puts through each member, and reads it through the next.
 fn put_through_each(cluster: &Cluster, round: &str) {
-    for place in 0..cluster.size() {
-        let key = format!("{round}by{place}");
-        cluster.must_on(place, &["put", &key, "v"]);
-        let next = (place + 1) % cluster.size();
+    for member in 0..cluster.size() {
+        let key = format!("{round}by{member}");
+        cluster.must_on(member, &["put", &key, "v"]);
+        let next = (member + 1) % cluster.size();
         let read = cluster.must_on(next, &["get", &key, "--print-value-only"]);
         assert_eq!(read, "v\n");
     }
     cluster.same_hash();
 }
 
-/// Every lead, questions to the leader, deaths.
+/// Covers replication under each leader, forwarded lease requests and a failover.
 fn work(cluster: &mut Cluster) {
     for leader in [0, 1, 2] {
         cluster.have_lead(leader);
         put_through_each(cluster, &format!("leader{leader}"));
     }
     let granted = cluster.must_on(1, &["lease", "grant", "300"]);
-    let id = granted.split_whitespace().nth(1).expect("an id").to_owned();
-    for place in 0..3 {
-        let kept = cluster.must_on(place, &["lease", "keep-alive", "--once", &id]);
-        assert!(kept.contains("keepalived with TTL(300)"), "{place}: {kept}");
-        let told = cluster.must_on(place, &["lease", "timetolive", &id]);
-        assert!(told.contains("granted with TTL(300s)"), "{place}: {told}");
+    let id = granted.split_whitespace().nth(1).expect("an ID").to_owned();
+    for member in 0..3 {
+        let kept = cluster.must_on(member, &["lease", "keep-alive", "--once", &id]);
+        assert!(kept.contains("keepalived with TTL(300)"), "{member}: {kept}");
+        let output = cluster.must_on(member, &["lease", "timetolive", &id]);
+        assert!(output.contains("granted with TTL(300s)"), "{member}: {output}");
     }
     let leader = cluster.leader();
     cluster.kill(leader);
     cluster.put("after", "death");
     cluster.restart(leader);
     put_through_each(cluster, "again");
-    for place in 0..3 {
-        let page = http::get(cluster.client_port(place), "/version").expect("a page");
+    for member in 0..3 {
+        let page = http::get(cluster.client_port(member), "/version").expect("an HTTP response");
         assert!(page.body.contains("\"etcdcluster\":\"3."), "{}", page.body);
     }
 }
@@ -111,14 +110,14 @@ fn members_with_certificates_elect_replicate_and_come_back(subject: Subject) {
     };
     cluster.launch_all();
     work(&mut cluster);
-    // In the clear, and without a certificate, there is nothing to be had.
+    // Plaintext requests are rejected.
     let port = cluster.peer_port(0);
     let page = http::get(port, "/members");
     assert!(!page.is_ok_and(|page| page.status == 200));
     assert!(cluster.logs(0, REJECTED, LIMIT));
-    let told = "first record does not look like a TLS handshake";
-    assert!(cluster.logs(0, told, LIMIT));
-    // Who says nothing costs nobody else anything.
+    let expected_error = "first record does not look like a TLS handshake";
+    assert!(cluster.logs(0, expected_error, LIMIT));
+    // Idle connections must not block other peers.
     let silent: Vec<TcpStream> = (0..50)
         .map(|_| TcpStream::connect(("127.0.0.1", port)).expect("an open port"))
         .collect();
@@ -167,7 +166,7 @@ fn official_members_and_ours_send_each_other_the_state_over_tls() {
     }
 }
 
-/// Has the first member fall behind and get the state of the leader.
+/// Makes member 0 fall behind so that it needs a snapshot.
 fn get_state(cluster: &mut Cluster) {
     cluster.kill(0);
     let leader = cluster.leader();
@@ -191,13 +190,13 @@ fn a_member_with_a_certificate_of_another_authority_is_kept_out(subject: Subject
     let stranger = Authority::new(cluster.folder(), "stranger");
     stranger.issue("n2", "n2", &["127.0.0.1"]);
     cluster.launch(2);
-    // Neither is it let in, nor does it let others in.
-    for place in 0..3 {
-        assert!(cluster.logs(place, REJECTED, LIMIT), "{place}");
+    // Connections fail in both directions.
+    for member in 0..3 {
+        assert!(cluster.logs(member, REJECTED, LIMIT), "{member}");
     }
     cluster.put("without", "it");
     assert_eq!(cluster.standing(2).map_or(0, |it| it.leader), 0);
-    // As soon as it shows a good one, it belongs to them again.
+    // It rejoins as soon as it has a valid certificate.
     authority.issue("n2", "n2", &["127.0.0.1"]);
     cluster.wait_ready(2);
     put_through_each(&cluster, "again");
@@ -214,11 +213,12 @@ fn certificates_are_replaced_without_a_restart(subject: Subject) {
     let both = read("ca.pem") + &read("new.pem");
     fs::write(folder.join("ca.pem"), both).expect("a file");
     cluster.launch_all();
-    for place in 0..3 {
-        let name = format!("n{place}");
+    for member in 0..3 {
+        let name = format!("n{member}");
         new.issue(&name, &name, &["127.0.0.1"]);
     }
-    // This one trusts the new authority alone: the others call it with their new certificates, and answer with them.
+    // This member trusts only the new CA, so the others must use their new certificates as client and as
+    // server.
     cluster.kill(2);
     copy(&folder, "new.pem", "ca.pem");
     cluster.launch(2);
@@ -228,37 +228,36 @@ fn certificates_are_replaced_without_a_restart(subject: Subject) {
     assert_eq!(told(&cluster, 2, ""), 0, "{}", cluster.log(2).join("\n"));
 }
 
-/// Starts a member again with more flags: others do not let it call, and say so with this text.
-fn reject(cluster: &mut Cluster, place: usize, flags: &[&str], text: &str) {
-    let other = (place + 1) % 3;
-    cluster.kill(place);
+/// Restarts a member with extra flags and waits until a peer logs a rejection containing `text`.
+fn reject(cluster: &mut Cluster, member: usize, flags: &[&str], text: &str) {
+    let other = (member + 1) % 3;
+    cluster.kill(member);
     let earlier = told(cluster, other, text);
-    cluster.add_flags(place, flags);
-    cluster.launch(place);
+    cluster.add_flags(member, flags);
+    cluster.launch(member);
     cluster.wait(text, || {
         (told(cluster, other, text) > earlier).then_some(())
     });
     cluster.put("beside", "it");
 }
 
-/// How often a member has rejected somebody with this text. Those who left by themselves are not counted: a member that
-/// was killed, or one that gave up asking another that was not ready yet.
-fn told(cluster: &Cluster, place: usize, text: &str) -> usize {
-    let log = cluster.log(place);
+/// Counts logged rejections that contain `text`. Ignores peers that disconnected because they were killed or
+/// timed out.
+fn told(cluster: &Cluster, member: usize, text: &str) -> usize {
+    let log = cluster.log(member);
     let lines = log.iter();
     let lines = lines.filter(|line| line.contains(REJECTED) && line.contains(text));
     let lines = lines.filter(|line| !LEFT.iter().any(|left| line.contains(left)));
     lines.count()
 }
 
-/// Starts a member again with more flags: it is one of the cluster, and may call others.
-fn let_in(cluster: &mut Cluster, place: usize, flags: &[&str]) {
-    let other = (place + 1) % 3;
-    cluster.kill(place);
+fn let_in(cluster: &mut Cluster, member: usize, flags: &[&str]) {
+    let other = (member + 1) % 3;
+    cluster.kill(member);
     let earlier = told(cluster, other, "");
-    cluster.add_flags(place, flags);
-    cluster.launch(place);
-    cluster.wait_ready(place);
+    cluster.add_flags(member, flags);
+    cluster.launch(member);
+    cluster.wait_ready(member);
     put_through_each(cluster, "again");
     assert_eq!(told(cluster, other, ""), earlier);
 }
@@ -279,7 +278,7 @@ fn members_make_their_own_certificates(subject: Subject) {
         .permissions()
         .mode();
     assert_eq!(mode & 0o777, 0o600);
-    // They stay.
+    // A restart reuses the files.
     cluster.restart(1);
     put_through_each(&cluster, "stay");
     for (path, bytes) in files {
@@ -293,7 +292,6 @@ fn members_make_their_own_certificates(subject: Subject) {
     assert!(!http::get(cluster.peer_port(1), "/members").is_ok_and(|page| page.status == 200));
 }
 
-/// A member of ours goes on with the certificate that an official one has made, and the other way round.
 #[test]
 fn certificates_of_their_own_making_are_for_official_members_and_ours() {
     use Subject::{Kvorum, Official371};
@@ -304,18 +302,18 @@ fn certificates_of_their_own_making_are_for_official_members_and_ours() {
     cluster.secure_peers();
     cluster.launch_all();
     put_through_each(&cluster, "mixed");
-    let file = |place| cluster.data_directory(place).join("fixtures/peer/cert.pem");
+    let file = |member| cluster.data_directory(member).join("fixtures/peer/cert.pem");
     let (official, ours) = (file(1), file(2));
-    let made = fs::read(&official).expect("a certificate");
+    let original = fs::read(&official).expect("a certificate");
     cluster.kill(1);
     cluster
         .replace_binary(1, Kvorum)
-        .expect("the binary is there");
+        .expect("the binary is installed");
     cluster.launch(1);
     cluster.wait_ready(1);
     put_through_each(&cluster, "taken over");
-    assert_eq!(fs::read(&official).expect("a certificate"), made);
-    // An official member shows the certificate that one of ours has made.
+    assert_eq!(fs::read(&official).expect("a certificate"), original);
+    // An official member uses a certificate generated by Kvorum.
     cluster.kill(0);
     for name in ["cert.pem", "key.pem"] {
         let to = cluster.data_directory(0).join("fixtures/peer").join(name);
@@ -333,19 +331,19 @@ fn a_revoked_certificate_is_kept_out(subject: Subject) {
     authority.revoke("revoked.crl", &[]);
     let list = cluster.folder().join("revoked.crl");
     let list = list.to_str().expect("a path in UTF-8").to_owned();
-    for place in 0..3 {
-        cluster.add_flags(place, &["--peer-crl-file", &list]);
+    for member in 0..3 {
+        cluster.add_flags(member, &["--peer-crl-file", &list]);
     }
     cluster.launch_all();
     put_through_each(&cluster, "all good");
-    // The list is read while they run.
+    // The CRL is reloaded at runtime.
     authority.revoke("revoked.crl", &["n2"]);
     let number = format!("transport: certificate serial {:x} revoked", 202);
     reject(&mut cluster, 2, &[], &number);
-    // With a new certificate it is one of them.
+    // It rejoins with a new certificate.
     authority.issue("n2", "n2", &["127.0.0.1"]);
     let_in(&mut cluster, 2, &[]);
-    // A malformed list locks everybody out of official members; ours keep the previous one.
+    // With a malformed CRL, official members reject every peer; ours keep the previous CRL.
     fs::write(&list, "rubbish").expect("a file");
     if subject == Subject::Kvorum {
         assert!(cluster.logs(0, "x509: malformed crl", LIMIT));
@@ -369,9 +367,9 @@ fn names_that_are_not_allowed_are_kept_out(subject: Subject) {
         let Some((mut cluster, authority)) = prepare([subject; 3], &[]) else {
             return;
         };
-        for place in 0..3 {
-            cluster.add_flags(place, &[flag, names]);
-            let name = format!("n{place}");
+        for member in 0..3 {
+            cluster.add_flags(member, &[flag, names]);
+            let name = format!("n{member}");
             authority.issue(&name, &name, &hosts);
         }
         cluster.launch_all();
@@ -379,7 +377,7 @@ fn names_that_are_not_allowed_are_kept_out(subject: Subject) {
         authority.issue("n2", bad_name, bad_hosts);
         let text = "client certificate authentication failed";
         reject(&mut cluster, 2, &[], text);
-        // It may not be called either.
+        // Connections to it fail too.
         assert_eq!(cluster.standing(2).map_or(0, |it| it.leader), 0);
         authority.issue("n2", "n2", &hosts);
         let_in(&mut cluster, 2, &[]);
@@ -391,7 +389,7 @@ fn callers_come_from_where_their_certificates_say(subject: Subject) {
         return;
     };
     cluster.launch_all();
-    // A certificate of its own for calls.
+    // A separate certificate for outgoing connections.
     let path = |name: &str| {
         let path = cluster.folder().join(name);
         path.to_str().expect("a path in UTF-8").to_owned()
@@ -409,15 +407,15 @@ fn callers_come_from_where_their_certificates_say(subject: Subject) {
     authority.issue("caller", "caller", &["elsewhere.invalid"]);
     let text = "does not match any of DNSNames [\\\"elsewhere.invalid\\\"]";
     reject(&mut cluster, 2, &[], text);
-    // Any of the names will do, and none is asked for where there are none.
+    // Any one SAN may match. Certificates without SANs are not checked.
     for names in [&["10.9.9.9", "localhost"][..], &[]] {
         authority.issue("caller", "caller", names);
         let_in(&mut cluster, 2, &[]);
     }
-    for place in 0..2 {
+    for member in 0..2 {
         let_in(
             &mut cluster,
-            place,
+            member,
             &["--peer-skip-client-san-verification"],
         );
     }
@@ -436,7 +434,7 @@ fn versions_and_cipher_suites_have_to_meet(subject: Subject) {
     cluster.add_flags(0, &["--tls-max-version=TLS1.2", "--cipher-suites", small]);
     cluster.launch_all();
     put_through_each(&cluster, "all good");
-    // The first one has nothing in common with this one.
+    // Members 0 and 2 share no cipher suite.
     let old = ["--tls-max-version=TLS1.2", "--cipher-suites", large];
     cluster.have_lead(1);
     cluster.kill(2);
@@ -444,14 +442,14 @@ fn versions_and_cipher_suites_have_to_meet(subject: Subject) {
     cluster.launch(2);
     cluster.wait("a rejection", || (told(&cluster, 0, "") > 0).then_some(()));
     let_in(&mut cluster, 2, &["--cipher-suites", small]);
-    // Those who speak the new version alone do not hear those who speak the old one alone.
-    for place in 0..2 {
-        cluster.kill(place);
+    // Members restricted to TLS 1.3 reject one restricted to TLS 1.2.
+    for member in 0..2 {
+        cluster.kill(member);
         let new = ["--tls-min-version=TLS1.3", "--tls-max-version=TLS1.3"];
         let list = cluster.list();
-        cluster.replace_flags(place, &["--initial-cluster", &list]);
-        give(&mut cluster, place, &format!("n{place}"), "ca");
-        cluster.add_flags(place, &new);
+        cluster.replace_flags(member, &["--initial-cluster", &list]);
+        give(&mut cluster, member, &format!("n{member}"), "ca");
+        cluster.add_flags(member, &new);
     }
     cluster.launch(0);
     cluster.launch(1);

@@ -1,4 +1,4 @@
-//! Followers that fell so far behind that entries do not help.
+//! Followers that lag so far behind that they need a snapshot.
 
 use std::io::Write as _;
 use std::net::TcpStream;
@@ -20,36 +20,36 @@ on_each_server!(
     puts_go_on_while_the_state_is_on_its_way
 );
 
-/// How long a line of the log may take.
+/// Timeout for a log line to appear.
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// Puts that are acknowledged while a state is on its way.
+/// Puts that must be acknowledged during a snapshot transfer.
 const PUTS: usize = 5;
 
-/// The log in memory holds a few entries only.
+/// Keeps only a few entries in the in-memory raft log.
 const SHORT_LOG: [&str; 2] = ["--snapshot-count=20", "--snapshot-catchup-entries=5"];
 
-/// The same, and the lead stays where it is although machines stand still for moments: who leads sends the state.
+/// Also avoids elections when the machine stalls, so that the snapshot's sender is predictable.
 const LASTING_LEAD: [&str; 3] = [SHORT_LOG[0], SHORT_LOG[1], "--election-timeout=5000"];
 
-/// Writes more than the log in memory holds, through the leader.
+/// Writes more entries than the in-memory raft log retains.
 fn fill(cluster: &Cluster, leader: usize, round: usize) {
     for number in 0..60 {
         cluster.must_on(leader, &["put", &format!("r{round}n{number}"), "v"]);
     }
 }
 
-/// Kills a member, lets it fall behind, and brings it back: it gets the state of the leader.
-fn fall_behind(cluster: &mut Cluster, place: usize, round: usize) {
-    cluster.kill(place);
+/// Kills a member, lets it fall behind, and checks that it catches up from a snapshot.
+fn fall_behind(cluster: &mut Cluster, member: usize, round: usize) {
+    cluster.kill(member);
     let leader = cluster.leader();
     fill(cluster, leader, round);
-    cluster.launch(place);
+    cluster.launch(member);
     assert!(cluster.logs(leader, "sent database snapshot", LIMIT));
-    cluster.wait_ready(place);
+    cluster.wait_ready(member);
     cluster.same_hash();
     let count = cluster.must_on(
-        place,
+        member,
         &["get", "r", "--prefix", "--count-only", "--write-out=fields"],
     );
     assert!(
@@ -63,14 +63,14 @@ fn a_follower_that_fell_behind_gets_the_state(subject: Subject) {
         return;
     };
     let granted = cluster.must(&["lease", "grant", "300"]);
-    let id = granted.split_whitespace().nth(1).expect("an id").to_owned();
+    let id = granted.split_whitespace().nth(1).expect("an ID").to_owned();
     cluster.must(&["put", "leased", "v", "--lease", &id]);
-    let place = (cluster.leader() + 1) % 3;
-    fall_behind(&mut cluster, place, 0);
-    let told = cluster.must_on(place, &["lease", "timetolive", &id, "--keys"]);
-    assert!(told.contains("attached keys([leased])"), "{told}");
+    let member = (cluster.leader() + 1) % 3;
+    fall_behind(&mut cluster, member, 0);
+    let output = cluster.must_on(member, &["lease", "timetolive", &id, "--keys"]);
+    assert!(output.contains("attached keys([leased])"), "{output}");
     let leader = cluster.id(cluster.leader());
-    // It is counted behind what it did.
+    // Metrics are updated asynchronously.
     for (name, value) in [
         (
             &*format!("etcd_network_snapshot_receive_success{{From=\"{leader}\"}}"),
@@ -81,31 +81,31 @@ fn a_follower_that_fell_behind_gets_the_state(subject: Subject) {
         ("etcd_cluster_version{cluster_version=\"3.7\"}", 1.0),
     ] {
         cluster.wait(name, || {
-            let page = http::get(cluster.client_port(place), "/metrics").ok()?;
+            let page = http::get(cluster.client_port(member), "/metrics").ok()?;
             (http::samples(&page.body).get(name) == Some(&value)).then_some(())
         });
     }
-    // What is done from now on is counted at once.
+    // Counters keep working after a snapshot is installed.
     let puts = |cluster: &Cluster| {
-        let page = http::get(cluster.client_port(place), "/metrics").expect("a page");
+        let page = http::get(cluster.client_port(member), "/metrics").expect("an HTTP response");
         http::samples(&page.body)["etcd_mvcc_put_total"]
     };
     let before = puts(&cluster);
-    cluster.must_on(place, &["put", "counted", "v"]);
+    cluster.must_on(member, &["put", "counted", "v"]);
     cluster.wait("counted put", || {
         (puts(&cluster) == before + 1.0).then_some(())
     });
-    // What it got is on its disk.
-    cluster.restart(place);
+    // The snapshot survives a restart.
+    cluster.restart(member);
     cluster.same_hash();
-    fall_behind(&mut cluster, place, 1);
-    cluster.restart(place);
+    fall_behind(&mut cluster, member, 1);
+    cluster.restart(member);
     cluster.same_hash();
 }
 
-/// Begins to send a snapshot in the name of a member, and says nothing more; the connection stays open.
+/// Starts a snapshot transfer as member `from`, then stalls with the connection open.
 fn begin_to_send(cluster: &Cluster, from: usize, to: usize, term: u64) -> TcpStream {
-    let standing = |place| cluster.standing(place).expect("it answers");
+    let standing = |member_index| cluster.standing(member_index).expect("the member reports its status");
     let (sender, receiver) = (standing(from), standing(to));
     let port = cluster.peer_port(to);
     let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("the peer port is open");
@@ -115,11 +115,11 @@ fn begin_to_send(cluster: &Cluster, from: usize, to: usize, term: u64) -> TcpStr
         sender.member,
         ids(cluster, to).0
     );
-    stream.write_all(head.as_bytes()).expect("it reads");
+    stream.write_all(head.as_bytes()).expect("the request is sent");
     let message = message(SNAPSHOT, term, sender.member, receiver.member);
-    stream.write_all(&message).expect("it reads");
+    stream.write_all(&message).expect("the request is sent");
     let labels = format!("{{From=\"{:x}\"}}", sender.member);
-    cluster.wait("snapshot on its way", || {
+    cluster.wait("snapshot transfer", || {
         let page = http::get(cluster.client_port(to), "/metrics").ok()?;
         let name = format!("etcd_network_snapshot_receive_inflights_total{labels}");
         (http::samples(&page.body).get(&name) == Some(&1.0)).then_some(())
@@ -127,17 +127,18 @@ fn begin_to_send(cluster: &Cluster, from: usize, to: usize, term: u64) -> TcpStr
     stream
 }
 
-/// Snapshots that a member has received, whoever sent them.
-fn received(cluster: &Cluster, place: usize) -> f64 {
-    let page = http::get(cluster.client_port(place), "/metrics").expect("a page");
+/// Summed over all senders.
+fn received(cluster: &Cluster, member: usize) -> f64 {
+    let page = http::get(cluster.client_port(member), "/metrics").expect("an HTTP response");
     let samples = http::samples(&page.body);
-    let of_all = samples
+    let per_sender = samples
         .iter()
         .filter(|(name, _)| name.starts_with("etcd_network_snapshot_receive_success{"));
-    of_all.map(|(_, count)| count).sum()
+    per_sender.map(|(_, count)| count).sum()
 }
 
-// Official members receive several at once, each into a file of its own.
+// A transfer from a partitioned leader must not block the next leader's snapshot, or the cluster can lose its
+// quorum. Not run on official members, which receive several snapshots at once.
 #[test]
 fn a_sender_that_went_silent_holds_up_no_other() {
     let Some(mut cluster) = Cluster::prepare(&[Subject::Kvorum; 3], &SHORT_LOG) else {
@@ -145,12 +146,12 @@ fn a_sender_that_went_silent_holds_up_no_other() {
     };
     let network = Network::between(&mut cluster, 1);
     cluster.launch_all();
-    // A leader that was cut off in the midst of its transfer, and one that seems to lead later than the true one.
+    // The stalled sender has an old term, then a higher term than the real leader.
     for (round, term) in [1, 1_000].into_iter().enumerate() {
         let leader = cluster.leader();
         let (other, behind) = ((leader + 1) % 3, (leader + 2) % 3);
         network.isolate(&[behind]);
-        // What is under way is lost too, and no entry that it needs is left.
+        // Drop in-flight messages too, so that the follower cannot catch up from entries.
         network.break_all();
         fill(&cluster, leader, round);
         let before = received(&cluster, behind);
@@ -164,31 +165,30 @@ fn a_sender_that_went_silent_holds_up_no_other() {
     }
 }
 
-/// States that a member sends or receives right now, to or from whomever.
-fn under_way(cluster: &Cluster, place: usize, direction: &str) -> f64 {
-    let page = http::get(cluster.client_port(place), "/metrics").expect("a page");
+/// `direction` is `send` or `receive`.
+fn under_way(cluster: &Cluster, member: usize, direction: &str) -> f64 {
+    let page = http::get(cluster.client_port(member), "/metrics").expect("an HTTP response");
     let name = format!("etcd_network_snapshot_{direction}_inflights_total");
     let now = http::samples(&page.body);
     let all = now.iter().filter(|(series, _)| series.starts_with(&name));
     all.map(|(_, value)| value).sum()
 }
 
-/// One acknowledged put through a member.
-fn put(cluster: &Cluster, place: usize, number: usize) {
+fn put(cluster: &Cluster, member: usize, number: usize) {
     let request = PutRequest {
         key: format!("meanwhile{number}").into(),
         value: "v".into(),
         ..PutRequest::default()
     };
     let put = async {
-        let connection = Connection::open(cluster.client_port(place)).await?;
+        let connection = Connection::open(cluster.client_port(member)).await?;
         let written = connection.call("etcdserverpb.KV/Put", &request).await;
         written.map(|_: PutResponse| ())
     };
-    block_on(put).expect("the others go on");
+    block_on(put).expect("the put succeeds");
 }
 
-/// The way to a follower that fell behind is a long one: its state takes seconds, during which the others serve.
+/// A slow link makes the transfer take seconds.
 fn puts_go_on_while_the_state_is_on_its_way(subject: Subject) {
     let Some(mut cluster) = Cluster::prepare(&[subject; 3], &LASTING_LEAD) else {
         return;
@@ -196,25 +196,25 @@ fn puts_go_on_while_the_state_is_on_its_way(subject: Subject) {
     let network = Network::between(&mut cluster, 1);
     cluster.launch_all();
     let leader = cluster.leader();
-    let place = (leader + 1) % 3;
-    let others = [(place + 1) % 3, (place + 2) % 3];
-    let long = Path {
+    let member = (leader + 1) % 3;
+    let others = [(member + 1) % 3, (member + 2) % 3];
+    let slow_link = Path {
         delay: Duration::from_secs(2),
         ..Path::default()
     };
     for other in others {
-        network.set(other, place, long);
+        network.set(other, member, slow_link);
     }
-    // A put counts when a state was on its way before and after it.
+    // A put counts only if a transfer was in flight both before and after it.
     let mut number = 0;
     let mut during = 0;
     let mut round = 0;
     while during < PUTS {
-        cluster.kill(place);
+        cluster.kill(member);
         fill(&cluster, leader, round);
-        cluster.launch(place);
+        cluster.launch(member);
         let sent = || others.map(|other| under_way(&cluster, other, "send"));
-        cluster.wait("a state on its way", || (sent() != [0.0; 2]).then_some(()));
+        cluster.wait("snapshot transfer", || (sent() != [0.0; 2]).then_some(()));
         while during < PUTS && sent() != [0.0; 2] {
             put(&cluster, others[number % 2], number);
             number += 1;
@@ -223,23 +223,25 @@ fn puts_go_on_while_the_state_is_on_its_way(subject: Subject) {
         round += 1;
     }
     network.heal();
-    cluster.wait_ready(place);
+    cluster.wait_ready(member);
     cluster.same_hash();
     assert!(
         others
             .iter()
             .any(|&other| cluster.logs(other, "sent database snapshot", LIMIT))
     );
-    assert_eq!(under_way(&cluster, place, "receive"), 0.0);
+    assert_eq!(under_way(&cluster, member, "receive"), 0.0);
 }
 
+/// The lagging member may write a checkpoint while it receives the snapshot. The two must not share a
+/// temporary manifest file.
 #[test]
 fn official_members_and_ours_send_each_other_the_state() {
     use Subject::{Kvorum, Official371};
     let Some(mut cluster) = Cluster::start(&[Official371, Kvorum, Kvorum], &LASTING_LEAD) else {
         return;
     };
-    // Ours to the official one, then the other way.
+    // From Kvorum to the official member, then in reverse.
     for (round, (leader, follower)) in [(1, 0), (0, 2)].into_iter().enumerate() {
         cluster.have_lead(leader);
         fall_behind(&mut cluster, follower, round);
@@ -248,9 +250,8 @@ fn official_members_and_ours_send_each_other_the_state() {
     }
 }
 
-/// The way between them breaks in the midst of the first attempt. What the second one brings holds what the receiver told
-/// about itself, so that the answer is lost; it hears so, tells it once more and serves, and does not wait until that
-/// times out.
+/// The first transfer is interrupted. The second snapshot includes the receiver's own publish entry, which
+/// therefore gets no response. The receiver must propose it again instead of waiting for the timeout.
 #[test]
 fn members_of_ours_send_each_other_their_files() {
     let Some(mut cluster) = Cluster::prepare(&[Subject::Kvorum; 3], &SHORT_LOG) else {
@@ -259,38 +260,38 @@ fn members_of_ours_send_each_other_their_files() {
     let network = Network::between(&mut cluster, 1);
     cluster.launch_all();
     let leader = cluster.leader();
-    let place = (leader + 1) % 3;
+    let member = (leader + 1) % 3;
     let others = [leader, (leader + 2) % 3];
-    cluster.kill(place);
+    cluster.kill(member);
     fill(&cluster, leader, 0);
-    let long = Path {
+    let slow_link = Path {
         delay: Duration::from_secs(1),
         ..Path::default()
     };
     for other in others {
-        network.set(other, place, long);
+        network.set(other, member, slow_link);
     }
-    // Requests time out after twice that and 5 s, which nothing here comes near.
-    cluster.add_flags(place, &["--election-timeout=50000"]);
-    cluster.launch(place);
+    // Raises the request timeout to 105 s, which the test never legitimately reaches.
+    cluster.add_flags(member, &["--election-timeout=50000"]);
+    cluster.launch(member);
     let sent = || others.map(|other| under_way(&cluster, other, "send"));
-    cluster.wait("a state on its way", || (sent() != [0.0; 2]).then_some(()));
+    cluster.wait("snapshot transfer", || (sent() != [0.0; 2]).then_some(()));
     network.break_all();
     network.heal();
-    cluster.wait_ready(place);
-    let log = cluster.log(place);
-    let is_there = |text: &str| log.iter().any(|line| line.contains(text));
-    let heard = !is_there("request timed out") || is_there("answers were lost");
-    assert!(heard, "it waited in vain");
+    cluster.wait_ready(member);
+    let log = cluster.log(member);
+    let logged = |text: &str| log.iter().any(|line| line.contains(text));
+    let retried = !logged("request timed out") || logged("answers were lost");
+    assert!(retried, "the member waited for its publish request to time out");
     cluster.same_hash();
-    let by_files = |other: &usize| {
+    let sent_files = |other: &usize| {
         let log = cluster.log(*other);
         let mut sent = log
             .iter()
             .filter(|line| line.contains("sent database snapshot"));
         sent.any(|line| line.contains("\"form\":\"files\""))
     };
-    assert!(others.iter().any(by_files), "no files were sent");
-    cluster.restart(place);
+    assert!(others.iter().any(sent_files), "no files were sent");
+    cluster.restart(member);
     cluster.same_hash();
 }

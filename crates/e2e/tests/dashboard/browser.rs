@@ -17,7 +17,7 @@ const DRIVER: &str = concat!(
 pub(crate) struct Browser(Process);
 
 impl Browser {
-    /// Starts a browser and prepares three members, which a busy machine does not drive into elections.
+    /// Starts a browser and prepares three members. The long election timeout tolerates a busy machine.
     pub(crate) fn with_cluster(flags: &[&str]) -> Option<(Self, Cluster)> {
         let chromium = peer("browser", "chromium")?;
         let modules = chromium.with_file_name("node_modules");

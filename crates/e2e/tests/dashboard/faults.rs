@@ -1,4 +1,4 @@
-//! Each fault shows its sentence.
+//! The dashboard shows the right diagnosis for each fault.
 
 use std::thread;
 
@@ -76,18 +76,18 @@ fn dashboard_names_the_worst_fault() {
 
 #[test]
 fn dashboard_shows_an_election() {
-    let patient = [
+    let slow_election = [
         "--election-timeout=50000",
         "--initial-election-tick-advance=false",
     ];
-    let Some((mut browser, mut cluster)) = Browser::with_cluster(&patient) else {
+    let Some((mut browser, mut cluster)) = Browser::with_cluster(&slow_election) else {
         return;
     };
-    // One by one: founders that start together wait an election timeout for each other.
-    for place in 0..2 {
-        cluster.launch(place);
+    // One at a time: initial members that start together wait an election timeout for each other.
+    for member in 0..2 {
+        cluster.launch(member);
         cluster.wait("the page", || {
-            kvorum_e2e::http::get(cluster.client_port(place), "/dashboard/").ok()
+            kvorum_e2e::http::get(cluster.client_port(member), "/dashboard/").ok()
         });
     }
     browser.step("open", "overview");
@@ -105,8 +105,8 @@ fn dashboard_names_the_slow_disk() {
     };
     // With -D the member stays our child process, and strace ends with it.
     let strace = "strace -Df --seccomp-bpf -o /dev/null -e trace=fdatasync,pwritev2 -e inject=fdatasync,pwritev2:delay_exit=200000";
-    for place in [1, 2] {
-        cluster.wrap(place, &strace.split(' ').collect::<Vec<_>>());
+    for member in [1, 2] {
+        cluster.wrap(member, &strace.split(' ').collect::<Vec<_>>());
     }
     cluster.launch_all();
     let reader = thread::spawn(move || {

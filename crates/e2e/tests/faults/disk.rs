@@ -1,5 +1,4 @@
-//! A disk that is really full at one member, from one moment to the next. What is foreseen, and costs no member, is tested
-//! in `space.rs`.
+//! One member's disk fills up suddenly. `space.rs` covers gradual exhaustion, which members survive.
 
 use kvorum_e2e::cluster::Cluster;
 use kvorum_e2e::http;
@@ -8,9 +7,9 @@ use kvorum_e2e::small_disk::SmallDisk;
 use crate::trial::{Sick, Trial};
 use crate::{rounds, subjects};
 
-/// Files are written often, so that the member soon needs more room.
+/// Makes the member need more disk space soon.
 const OFTEN: [&str; 1] = ["--snapshot-count=100"];
-/// Of the member's disk: files of the log, a reserve, and room for the load.
+/// Enough for the WAL, the reserve and the workload.
 const DISK_BYTES: u64 = 512 << 20;
 
 #[test]
@@ -19,50 +18,50 @@ fn a_disk_that_takes_no_more_ends_one_member_only() {
         let Some(mut cluster) = Cluster::prepare(&[subject; 3], &OFTEN) else {
             return;
         };
-        let test = "a_disk_that_takes_no_more_ends_one_member_only";
+        let test = "full_disk_stops_only_the_affected_member";
         let Some(disk) = SmallDisk::give(&mut cluster, 2, DISK_BYTES, test) else {
             return;
         };
         cluster.launch_all();
         let mut trial = Trial::on("full disk", subject, cluster);
         for next in (0..rounds()).flat_map(|_| [2, 1]) {
-            // With the lead and without.
+            // Once as leader and once as follower.
             trial.move_leader(&[0, 1, 2], next);
             let id = trial.cluster.id(2);
             let (status, after) = disk.keep_full(|| trial.cluster.wait_exit(2));
-            eprintln!("full disk: the member ended after {after:?}: {status}");
+            eprintln!("full disk: the member exited after {after:?}: {status}");
             let log = trial.cluster.log(2);
-            let says_why = |line: &String| line.to_lowercase().contains("no space left on device");
-            assert!(!status.success() && log.iter().any(says_why), "{status}");
+            let reports_enospc = |line: &String| line.to_lowercase().contains("no space left on device");
+            assert!(!status.success() && log.iter().any(reports_enospc), "{status}");
             take_alarm_back(&trial.cluster, &id);
             let role = if next == 2 { "leader" } else { "follower" };
-            trial.endure(&format!("the {role} has no room"), &[Sick::Mute(2)]);
+            trial.endure(&format!("{role} out of disk space"), &[Sick::Mute(2)]);
             disk.remove_ballast();
             trial.cluster.launch(2);
             trial.cluster.wait_ready(2);
             trial.recover();
-            trial.endure("there is room again", &[]);
+            trial.endure("disk space freed", &[]);
         }
         trial.finish();
     }
 }
 
-/// A member of ours that finds its disk full asks all to take no more, and may end before an operator has made room. The
-/// operator takes that back when all that it said has arrived.
-fn take_alarm_back(cluster: &Cluster, gone: &str) {
-    for place in [0, 1] {
+/// A Kvorum member may raise NOSPACE just before it exits. Wait for its connections to close, so that the
+/// alarm cannot arrive after the disarm.
+fn take_alarm_back(cluster: &Cluster, peer_id: &str) {
+    for member in [0, 1] {
         cluster.wait("loss of the peer", || {
-            let page = http::get(cluster.client_port(place), "/metrics").ok()?;
+            let page = http::get(cluster.client_port(member), "/metrics").ok()?;
             let samples = http::samples(&page.body);
-            let of_peer = |name: &str| {
-                let end = format!("Remote=\"{gone}\"}}");
+            let is_peer_series = |name: &str| {
+                let end = format!("Remote=\"{peer_id}\"}}");
                 name.starts_with("etcd_network_active_peers{") && name.ends_with(&end)
             };
-            let active = samples.iter().find(|(name, _)| of_peer(name));
+            let active = samples.iter().find(|(name, _)| is_peer_series(name));
             active.is_none_or(|(_, count)| *count == 0.0).then_some(())
         });
     }
-    cluster.wait("end of alarms", || {
+    cluster.wait("successful alarm disarm", || {
         let disarmed = cluster.etcdctl(&["alarm", "disarm"]);
         (disarmed.code == Some(0)).then_some(())
     });

@@ -1,4 +1,4 @@
-//! Processes that die, stand still, or are told to go.
+//! Members that are killed, paused or shut down.
 
 use rustix::process::Signal;
 
@@ -21,8 +21,8 @@ fn killed_members_lose_nothing() {
                 trial.cluster.restart(victim);
                 trial.recover();
             }
-            for place in 0..3 {
-                trial.cluster.kill(place);
+            for member in 0..3 {
+                trial.cluster.kill(member);
             }
             trial.cluster.launch_all();
             trial.endure("all", &[]);
@@ -46,7 +46,7 @@ fn members_that_stand_still_hold_nobody_up() {
                 trial.endure(role, &[Sick::Mute(victim)]);
                 trial.cluster.signal(victim, Signal::CONT);
                 trial.recover();
-                trial.endure("goes on", &[]);
+                trial.endure("resumed", &[]);
             }
         }
         trial.finish();
@@ -60,15 +60,15 @@ fn a_rolling_restart_is_hardly_seen() {
             return;
         };
         for _ in 0..rounds() {
-            for place in 0..3 {
-                trial.cluster.terminate(place);
-                trial.endure("one is away", &[Sick::Mute(place)]);
-                trial.cluster.launch(place);
-                trial.cluster.wait_ready(place);
+            for member in 0..3 {
+                trial.cluster.terminate(member);
+                trial.endure("one member down", &[Sick::Mute(member)]);
+                trial.cluster.launch(member);
+                trial.cluster.wait_ready(member);
                 trial.recover();
             }
         }
-        trial.endure("all are back", &[]);
+        trial.endure("all members restarted", &[]);
         trial.finish();
     }
 }

@@ -1,12 +1,11 @@
-//! Clusters of real processes that are hurt while clients work, and the judgement of everything that the clients saw.
+//! Fault injection into real clusters under load, with a check of the recorded history.
 //!
-//! Each test hurts a cluster in one way, again and again, under the load of [`kvorum_e2e::recorder`]: eight workers with
-//! puts, transactions, swaps, reads of both kinds and leases, and a watcher for each member. Beside it a program around
-//! the official Go client writes, reads and watches through all members, and the official etcdctl asks in the middle of
-//! each fault. Afterwards the recorder judges the whole history, the Go program's writes included.
+//! Each test repeats one kind of fault under the workload of [`kvorum_e2e::recorder`]: eight workers issue
+//! puts, transactions, compare-and-swaps, reads and lease requests, and each member has a watcher. A program
+//! using the official Go client runs alongside, and official etcdctl queries the cluster during each fault.
 //!
-//! Ours alone unless `KVORUM_E2E_FAULTS` asks for more than one round: then the official members go first and show that
-//! the test is right.
+//! If `KVORUM_E2E_FAULTS` is greater than 1, each test first runs on official etcd to validate the test
+//! itself.
 
 mod clock;
 mod disk;
@@ -17,13 +16,11 @@ mod trial;
 
 use kvorum_e2e::peers::Subject;
 
-/// How often each fault strikes.
 fn rounds() -> u32 {
-    let asked = std::env::var("KVORUM_E2E_FAULTS").ok();
-    asked.and_then(|text| text.parse().ok()).unwrap_or(1)
+    let setting = std::env::var("KVORUM_E2E_FAULTS").ok();
+    setting.and_then(|text| text.parse().ok()).unwrap_or(1)
 }
 
-/// Whose clusters are hurt.
 fn subjects() -> &'static [Subject] {
     match rounds() {
         0 | 1 => &[Subject::Kvorum],

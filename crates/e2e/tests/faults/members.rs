@@ -1,4 +1,4 @@
-//! Members that come, go and are replaced while clients write.
+//! Membership changes under load.
 
 use kvorum_e2e::cluster::Cluster;
 
@@ -15,19 +15,20 @@ fn a_wiped_member_is_replaced() {
         let id = trial.cluster.id(victim);
         trial.cluster.kill(victim);
         trial.cluster.wipe(victim);
-        trial.endure("its disk is lost", &[Sick::Mute(victim)]);
+        trial.endure("disk lost", &[Sick::Mute(victim)]);
         trial.cluster.change(&["member", "remove", &id]);
         trial.cluster.forget(victim);
-        let place = trial.cluster.add(subject, false).expect("it was there");
-        trial.cluster.launch(place);
-        trial.cluster.wait_ready(place);
+        let member = trial.cluster.add(subject, false).expect("the binary is installed");
+        trial.cluster.launch(member);
+        trial.cluster.wait_ready(member);
         trial.turn_to_all();
         trial.recover();
-        trial.endure("another is in its place", &[]);
+        trial.endure("member replaced", &[]);
         trial.finish();
     }
 }
 
+/// A new member must be able to join even if a slow follower has not applied its addition yet.
 #[test]
 fn one_becomes_three_becomes_five_becomes_three() {
     for &subject in subjects() {
@@ -37,13 +38,13 @@ fn one_becomes_three_becomes_five_becomes_three() {
         let mut trial = Trial::on("1, 3, 5, 3", subject, cluster);
         for _ in 0..rounds() {
             while trial.cluster.size() < 5 {
-                // Voters and learners in turn.
+                // Alternate between voters and learners.
                 let learner = trial.cluster.size().is_multiple_of(2);
-                let place = trial.cluster.add(subject, learner).expect("it was there");
-                trial.cluster.launch(place);
-                trial.cluster.wait_ready(place);
+                let member = trial.cluster.add(subject, learner).expect("the binary is installed");
+                trial.cluster.launch(member);
+                trial.cluster.wait_ready(member);
                 if learner {
-                    let id = trial.cluster.id(place);
+                    let id = trial.cluster.id(member);
                     trial.cluster.change(&["member", "promote", &id]);
                 }
                 trial.turn_to_all();

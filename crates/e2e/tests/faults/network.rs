@@ -1,4 +1,4 @@
-//! A network that loses, holds and breaks what members say to each other.
+//! Partitions, delays and broken connections between members.
 
 use std::time::Duration;
 
@@ -16,9 +16,9 @@ type Cut = fn(&Network, usize);
 #[test]
 fn cut_off_members_neither_lie_nor_hold_others_up() {
     let cuts: [(&str, Cut); 3] = [
-        ("cut off", |network, place| network.isolate(&[place])),
-        ("heard by nobody", Network::silence),
-        ("hears nobody", Network::deafen),
+        ("cut off", |network, member| network.isolate(&[member])),
+        ("cannot send", Network::silence),
+        ("cannot receive", Network::deafen),
     ];
     for &subject in subjects() {
         let name = "partition";
@@ -36,12 +36,12 @@ fn cut_off_members_neither_lie_nor_hold_others_up() {
                     trial.recover();
                 }
             }
-            // The leader reaches a majority, and the others hear of it from the third.
+            // The leader keeps its majority through the third member.
             let leader = trial.cluster.leader();
             let victim = (leader + 1) % 3;
             trial.network().sever(leader, victim);
             trial.endure(
-                "the leader and one do not reach each other",
+                "link between leader and one follower cut",
                 &[Sick::Apart(victim)],
             );
             trial.recover();
@@ -50,34 +50,35 @@ fn cut_off_members_neither_lie_nor_hold_others_up() {
     }
 }
 
+/// A leader that is cut off while sending a snapshot must not block the next leader's transfer.
 #[test]
 fn packets_lost_between_hosts_hurt_nobody() {
     for &subject in subjects() {
         let started = Trial::start_on_hosts("lost packets", subject, 3, &FEW_ENTRIES);
         let Some(trial) = started else {
-            eprintln!("no network namespaces here: cuts are shown by the forwarder alone");
+            eprintln!("network namespaces are unavailable; partitions are tested only through the TCP proxy");
             return;
         };
         let hosts = trial.hosts();
         let others = |victim: usize| [(victim + 1) % 3, (victim + 2) % 3];
-        let silence = |victim| others(victim).map(|other| hosts.lose(victim, other));
-        let deafen = |victim| others(victim).map(|other| hosts.lose(other, victim));
+        let drop_outgoing = |victim| others(victim).map(|other| hosts.lose(victim, other));
+        let drop_incoming = |victim| others(victim).map(|other| hosts.lose(other, victim));
         for _ in 0..rounds() {
             let leader = trial.cluster.leader();
-            silence(leader);
-            deafen(leader);
+            drop_outgoing(leader);
+            drop_incoming(leader);
             trial.leader_without(&[leader]);
             trial.endure("the leader's host is cut off", &[Sick::Apart(leader)]);
             let leader = trial.recover();
-            silence(leader);
+            drop_outgoing(leader);
             trial.leader_without(&[leader]);
-            trial.endure("nobody hears the leader's host", &[Sick::Apart(leader)]);
+            trial.endure("the leader's host cannot send", &[Sick::Apart(leader)]);
             let leader = trial.recover();
-            deafen(leader);
+            drop_incoming(leader);
             trial.leader_without(&[leader]);
-            trial.endure("the leader's host hears nobody", &[Sick::Apart(leader)]);
+            trial.endure("the leader's host cannot receive", &[Sick::Apart(leader)]);
             let leader = trial.recover();
-            // For a moment, again and again: packets are lost, connections live.
+            // Brief, repeated packet loss that connections survive.
             for number in 0..10 {
                 let [one, other] = others(leader);
                 match number % 2 {
@@ -116,33 +117,33 @@ fn a_minority_with_the_leader_is_left_behind() {
 
 #[test]
 fn bad_weather_slows_and_breaks_nothing() {
-    let late = Path {
+    let delayed = Path {
         delay: Duration::from_millis(3),
         jitter: Duration::from_millis(8),
         ..Path::default()
     };
     let lossy = Path {
         broken_one_in: 300,
-        ..late
+        ..delayed
     };
     for &subject in subjects() {
-        let Some(trial) = Trial::start_apart("weather", subject, 3, &[]) else {
+        let Some(trial) = Trial::start_apart("flaky network", subject, 3, &[]) else {
             return;
         };
         for _ in 0..rounds() {
-            trial.network().set_all(late);
-            trial.endure("late and out of order", &[]);
+            trial.network().set_all(delayed);
+            trial.endure("delay and jitter", &[]);
             trial.network().set_all(lossy);
-            trial.endure("and connections break", &[]);
+            trial.endure("connection resets", &[]);
             for _ in 0..5 {
                 trial.network().break_all();
                 trial.wait_for_requests(50);
             }
             trial.network().heal();
-            trial.endure("clear", &[]);
+            trial.endure("healed", &[]);
         }
         let broken = trial.network().broken();
-        eprintln!("weather: {broken} connections were broken");
+        eprintln!("flaky network: {broken} connections were broken");
         assert!(broken > 20, "only {broken} connections were broken");
         trial.finish();
     }

@@ -1,4 +1,4 @@
-//! A cluster under load, and what every fault has to leave intact.
+//! A cluster under load, and the checks that apply to every fault.
 
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -12,22 +12,19 @@ use kvorum_e2e::peers::{Subject, peer};
 use kvorum_e2e::process::{Outcome, Process};
 use kvorum_e2e::recorder::{Change, Load, Note, violations};
 
-/// Requests that have to be answered while a fault lasts, with a majority at hand.
+/// Requests per throughput measurement.
 const REQUESTS_PER_FAULT: u64 = 300;
-/// What has to be answered in a second meanwhile, on a machine that does more than [`USUAL_PART`] times that without a
-/// fault.
+/// Minimum throughput during a fault on a fast machine.
 const REQUESTS_PER_SECOND: f64 = 100.0;
-/// A slower machine has to answer one part in so many of what it answered without a fault; it may have been less busy
-/// then. Who is held up by a member that does not answer gets through once a second: eight workers together, eight times.
+/// On a slow machine, the minimum is the fault-free throughput divided by this. For comparison, eight workers
+/// blocked by an unresponsive member complete only eight requests per second.
 const USUAL_PART: f64 = 10.0;
-/// A cluster that answers nothing for this long hangs.
+/// A cluster that makes no progress for this long is considered hung.
 const HANG: Duration = Duration::from_secs(120);
-/// Pause between two looks.
 const LOOK: Duration = Duration::from_millis(5);
-/// How long etcdctl waits for a member that may not answer.
+/// Limits how long etcdctl waits for an unresponsive member.
 const ASK: &str = "--command-timeout=1s";
 
-/// A cluster under load.
 pub(crate) struct Trial {
     pub(crate) cluster: Cluster,
     pub(crate) network: Option<Network>,
@@ -35,34 +32,34 @@ pub(crate) struct Trial {
     name: &'static str,
     subject: Subject,
     balancer: Option<Process>,
-    /// What the Go program said, whenever it ran.
+    /// Accumulated over all runs of the Go client.
     told: Vec<String>,
     troubles: Vec<String>,
-    /// Requests per second of these members without a fault.
+    /// Requests per second without a fault.
     usual: f64,
-    /// Behind the cluster, whose processes end first.
+    /// Declared after `cluster` so that the processes are dropped first.
     hosts: Option<Hosts>,
 }
 
-/// What is wrong with a member, as seen from outside.
+/// The index of a faulty member, and how the fault appears to clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sick {
-    /// It answers nobody.
+    /// Killed or paused.
     Mute(usize),
-    /// It answers clients and is not part of the majority.
+    /// Reachable by clients, but cut off from the majority.
     Apart(usize),
 }
 
 impl Sick {
     fn place(self) -> usize {
         match self {
-            Sick::Mute(place) | Sick::Apart(place) => place,
+            Sick::Mute(member) | Sick::Apart(member) => member,
         }
     }
 }
 
 impl Trial {
-    /// A cluster whose members reach each other directly. None when something is not to be had.
+    /// Starts directly connected members. Returns `None` if a binary is unavailable.
     pub(crate) fn start(
         name: &'static str,
         subject: Subject,
@@ -73,7 +70,7 @@ impl Trial {
         Some(Self::on(name, subject, cluster))
     }
 
-    /// The same with a network between them that can be broken.
+    /// Routes peer traffic through a network that can inject faults.
     pub(crate) fn start_apart(
         name: &'static str,
         subject: Subject,
@@ -88,7 +85,7 @@ impl Trial {
         Some(trial)
     }
 
-    /// The same with a host for each member. None also where there are no hosts to be had.
+    /// Gives each member its own network namespace. Returns `None` if namespaces are unavailable.
     pub(crate) fn start_on_hosts(
         name: &'static str,
         subject: Subject,
@@ -123,7 +120,7 @@ impl Trial {
         trial
     }
 
-    /// Members have come or gone: clients turn to those that run.
+    /// Points the clients at the running members after a membership change.
     pub(crate) fn turn_to_all(&mut self) {
         self.load.turn_to(&members_at(&self.cluster));
         self.end_balancer();
@@ -131,7 +128,6 @@ impl Trial {
         self.usual = self.rate();
     }
 
-    /// Starts the Go program on all members that are there now.
     fn start_balancer(&mut self) {
         let Some(program) = peer("client-go", "balancer") else {
             return;
@@ -141,42 +137,39 @@ impl Trial {
         self.balancer = Some(Process::spawn_with_input(&mut command));
     }
 
-    /// The network, where there is one to be broken.
     pub(crate) fn network(&self) -> &Network {
-        self.network.as_ref().expect("the trial has a network")
+        self.network.as_ref().expect("started with a faulty network")
     }
 
-    /// The hosts, where each member has its own.
     pub(crate) fn hosts(&self) -> &Hosts {
-        self.hosts.as_ref().expect("the trial has hosts")
+        self.hosts.as_ref().expect("started in network namespaces")
     }
 
-    /// Who leads among the members that are well.
-    pub(crate) fn leader_without(&self, sick: &[usize]) -> usize {
-        let well: Vec<usize> = (0..self.cluster.size())
-            .filter(|place| !sick.contains(place))
+    pub(crate) fn leader_without(&self, excluded: &[usize]) -> usize {
+        let healthy: Vec<usize> = (0..self.cluster.size())
+            .filter(|member| !excluded.contains(member))
             .collect();
-        self.cluster.leader_among(&well)
+        self.cluster.leader_among(&healthy)
     }
 
-    /// A fault has struck, and a majority is at hand: clients are served, tools tell what is the matter.
-    pub(crate) fn endure(&self, what: &str, sick: &[Sick]) {
+    /// Checks that the majority sustains its throughput and that etcdctl reports the faulty members.
+    pub(crate) fn endure(&self, description: &str, faulty: &[Sick]) {
         let before = self.load.acknowledged();
         self.wait("write", || self.load.acknowledged() > before);
         let (from, before) = (Instant::now(), self.load.answered());
-        self.ask_tools(sick);
+        self.ask_tools(faulty);
         let with_tools = self.rate_since(from, before);
-        let least = REQUESTS_PER_SECOND.min(self.usual / USUAL_PART);
-        let best = self.fastest(least);
+        let minimum = REQUESTS_PER_SECOND.min(self.usual / USUAL_PART);
+        let best = self.fastest(minimum);
         eprintln!(
-            "{}: {:?}: {what}: {with_tools:.0} requests/s while tools ask, then {best:.0}, no write for {} ms at most",
+            "{}: {:?}: {description}: {with_tools:.0} requests/s during etcdctl checks, then {best:.0}; longest write gap {} ms",
             self.name,
             self.subject,
             self.load.take_longest_gap().as_millis()
         );
         assert!(
-            best >= least,
-            "{what}: {best} requests/s, not {least}; without a fault {}",
+            best >= minimum,
+            "{description}: {best} requests/s, expected at least {minimum}; baseline {}",
             self.usual
         );
     }
@@ -185,25 +178,24 @@ impl Trial {
         (self.load.answered() - before) as f64 / from.elapsed().as_secs_f64()
     }
 
-    /// Requests per second, over as many as a fault has to see. Others on the machine have moments in which nobody
-    /// answers anything fast; the fault lasts until they are over, but not for ever.
-    fn fastest(&self, least: f64) -> f64 {
+    /// Measures until the rate reaches `minimum` or time runs out, because other processes can slow the
+    /// machine temporarily.
+    fn fastest(&self, minimum: f64) -> f64 {
         let started = Instant::now();
         let mut best = self.rate();
-        while best < least && started.elapsed() < HANG {
+        while best < minimum && started.elapsed() < HANG {
             best = self.rate().max(best);
         }
         best
     }
 
-    /// Requests per second now.
+    /// In requests per second.
     fn rate(&self) -> f64 {
         let (from, before) = (Instant::now(), self.load.answered());
         self.wait_for_requests(REQUESTS_PER_FAULT);
         self.rate_since(from, before)
     }
 
-    /// All faults are over: all members agree again.
     pub(crate) fn recover(&self) -> usize {
         if let Some(network) = &self.network {
             network.heal();
@@ -214,82 +206,83 @@ impl Trial {
         self.cluster.leader()
     }
 
-    /// What an operator asks in the middle of a fault, with the official tool and all endpoints.
-    fn ask_tools(&self, sick: &[Sick]) {
+    /// Runs the commands that an operator would use during a fault: status, member list, health and
+    /// move-leader.
+    fn ask_tools(&self, faulty: &[Sick]) {
         let cluster = &self.cluster;
-        let places: Vec<usize> = sick.iter().map(|sick| sick.place()).collect();
-        let endpoint = |place| cluster.endpoint(place);
+        let faulty_indexes: Vec<usize> = faulty.iter().map(|faulty| faulty.place()).collect();
+        let endpoint = |member| cluster.endpoint(member);
         let all: Vec<String> = (0..cluster.size()).map(endpoint).collect();
-        let mute = |place: &usize| sick.contains(&Sick::Mute(*place));
-        let ask = |endpoints: &str, words: &[&str]| {
+        let is_unresponsive = |member: &usize| faulty.contains(&Sick::Mute(*member));
+        let etcdctl = |endpoints: &str, words: &[&str]| {
             cluster.etcdctl_at(endpoints, &[&[ASK], words].concat())
         };
-        let well: Vec<usize> = (0..cluster.size())
-            .filter(|place| !places.contains(place))
+        let healthy: Vec<usize> = (0..cluster.size())
+            .filter(|member| !faulty_indexes.contains(member))
             .collect();
         let all_joined = all.join(",");
         let status = cluster.wait("status of all members", || {
-            let status = ask(&all_joined, &["endpoint", "status", "-w", "table"]);
-            let has_row = |place: usize| status.stdout.contains(&format!(" {} ", all[place]));
-            let told = (0..all.len()).all(|place| has_row(place) != mute(&place));
-            told.then_some(status)
+            let status = etcdctl(&all_joined, &["endpoint", "status", "-w", "table"]);
+            let has_row = |member: usize| status.stdout.contains(&format!(" {} ", all[member]));
+            let as_expected = (0..all.len()).all(|member| has_row(member) != is_unresponsive(&member));
+            as_expected.then_some(status)
         });
-        let complete = !(0..all.len()).any(|place| mute(&place));
+        let complete = !(0..all.len()).any(|member| is_unresponsive(&member));
         assert_eq!(status.code == Some(0), complete, "{status:?}");
-        for place in (0..all.len()).filter(mute) {
-            let text = format!("Failed to get the status of endpoint {}", all[place]);
+        for member in (0..all.len()).filter(is_unresponsive) {
+            let text = format!("Failed to get the status of endpoint {}", all[member]);
             assert!(status.stderr.contains(&text), "{status:?}");
         }
-        // The tool asks whom it reaches first, and that may be one that cannot answer: another comes first each time.
-        let turn = Cell::new(0);
-        let turned = || {
+        // etcdctl uses the first endpoint it reaches, which may be faulty, so rotate the list.
+        let rotation = Cell::new(0);
+        let rotated_endpoints = || {
             let mut endpoints = all.clone();
-            endpoints.rotate_left(turn.replace(turn.get() + 1) % all.len());
+            endpoints.rotate_left(rotation.replace(rotation.get() + 1) % all.len());
             endpoints.join(",")
         };
-        let list = self.until_done("list of members", || ask(&turned(), &["member", "list"]));
+        let list = self.until_done("list of members", || etcdctl(&rotated_endpoints(), &["member", "list"]));
         assert_eq!(list.stdout.lines().count(), all.len(), "{list:?}");
         cluster.wait("health of all members", || {
-            let health = ask(&turned(), &["endpoint", "health", "--cluster"]);
+            let health = etcdctl(&rotated_endpoints(), &["endpoint", "health", "--cluster"]);
             let text = [health.stdout.as_str(), health.stderr.as_str()].concat();
-            let says =
-                |place: &usize, word: &str| text.contains(&format!("{} is {word}", all[*place]));
-            let told = well.iter().all(|place| says(place, "healthy"))
-                && places.iter().all(|place| says(place, "unhealthy"));
-            told.then_some(())
+            let reports =
+                |member: &usize, word: &str| text.contains(&format!("{} is {word}", all[*member]));
+            let as_expected = healthy.iter().all(|member| reports(member, "healthy"))
+                && faulty_indexes.iter().all(|member| reports(member, "unhealthy"));
+            as_expected.then_some(())
         });
-        if well.len() > 1 {
-            let leader = cluster.leader_among(&well);
-            let at = well.iter().position(|&place| place == leader);
-            let next = well[(at.unwrap_or_default() + 1) % well.len()];
-            self.move_leader(&well, next);
+        if healthy.len() > 1 {
+            let leader = cluster.leader_among(&healthy);
+            let at = healthy.iter().position(|&member| member == leader);
+            let next = healthy[(at.unwrap_or_default() + 1) % healthy.len()];
+            self.move_leader(&healthy, next);
         }
     }
 
-    /// Moves the lead to one of these members.
-    pub(crate) fn move_leader(&self, well: &[usize], next: usize) {
-        let joined: Vec<String> = well
+    /// Transfers leadership to `next`, using only the `healthy` members.
+    pub(crate) fn move_leader(&self, healthy: &[usize], next: usize) {
+        let joined: Vec<String> = healthy
             .iter()
-            .map(|&place| self.cluster.endpoint(place))
+            .map(|&member| self.cluster.endpoint(member))
             .collect();
         let joined = joined.join(",");
         let target = self.cluster.id(next);
-        // On a busy machine the lead may move on by itself, and has to be moved once more.
-        self.cluster.wait("the lead of another", || {
-            self.until_done("transfer of the lead", || {
-                self.cluster.leader_among(well);
+        // On a busy machine an election may intervene, so retry.
+        self.cluster.wait("expected leader", || {
+            self.until_done("leadership transfer", || {
+                self.cluster.leader_among(healthy);
                 self.cluster
                     .etcdctl_at(&joined, &[ASK, "move-leader", &target])
             });
-            (self.cluster.leader_among(well) == next).then_some(())
+            (self.cluster.leader_among(healthy) == next).then_some(())
         });
     }
 
-    /// Asks again while the balancer in the tool turns to a member that cannot answer.
-    fn until_done(&self, what: &str, mut ask: impl FnMut() -> Outcome) -> Outcome {
+    /// etcdctl's balancer may pick a faulty member.
+    fn until_done(&self, what: &str, mut command: impl FnMut() -> Outcome) -> Outcome {
         let started = Instant::now();
         loop {
-            let outcome = ask();
+            let outcome = command();
             if outcome.code == Some(0) {
                 return outcome;
             }
@@ -298,17 +291,17 @@ impl Trial {
         }
     }
 
-    /// Waits for more answered requests.
-    pub(crate) fn wait_for_requests(&self, more: u64) {
-        let goal = self.load.answered() + more;
-        self.wait("answer", || self.load.answered() >= goal);
+    /// Waits until `count` more requests have completed.
+    pub(crate) fn wait_for_requests(&self, count: u64) {
+        let goal = self.load.answered() + count;
+        self.wait("response", || self.load.answered() >= goal);
     }
 
-    fn wait(&self, what: &str, is_so: impl Fn() -> bool) {
-        self.cluster.wait(what, || is_so().then_some(()));
+    fn wait(&self, what: &str, condition: impl Fn() -> bool) {
+        self.cluster.wait(what, || condition().then_some(()));
     }
 
-    /// Ends the Go program and keeps what it was told.
+    /// Stops the Go client and saves its output.
     fn end_balancer(&mut self) {
         let Some(mut balancer) = self.balancer.take() else {
             return;
@@ -317,20 +310,19 @@ impl Trial {
         let ended = balancer.wait_exit(HANG);
         let lines = balancer.lines();
         if !ended.is_some_and(|(status, _)| status.success()) {
-            let why = lines.last().cloned().unwrap_or_default();
+            let error = lines.last().cloned().unwrap_or_default();
             self.troubles
-                .push(format!("the Go program: {ended:?}: {why}"));
+                .push(format!("the Go program: {ended:?}: {error}"));
         }
         self.told.extend(lines);
     }
 
-    /// Ends the load and judges everything that was noted.
     pub(crate) fn finish(mut self) {
         self.end_balancer();
         let answered = self.load.answered();
-        let mut evidence = self.load.finish();
-        evidence.workers.push(notes(&self.told));
-        evidence.troubles.append(&mut self.troubles);
+        let mut history = self.load.finish();
+        history.workers.push(notes(&self.told));
+        history.troubles.append(&mut self.troubles);
         let ends = self
             .told
             .iter()
@@ -342,10 +334,10 @@ impl Trial {
              revision {revision}; Go client: {}",
             self.name,
             self.subject,
-            evidence.events.len(),
+            history.events.len(),
             ends.join("; "),
         );
-        let found = violations(&evidence);
+        let found = violations(&history);
         assert!(
             found.is_empty(),
             "{} violations:\n{}",
@@ -355,13 +347,12 @@ impl Trial {
     }
 }
 
-/// Where all members that run serve clients.
 fn members_at(cluster: &Cluster) -> Vec<SocketAddr> {
-    let running = (0..cluster.size()).filter(|&place| cluster.is_running(place));
-    running.map(|place| cluster.client_address(place)).collect()
+    let running = (0..cluster.size()).filter(|&member| cluster.is_running(member));
+    running.map(|member| cluster.client_address(member)).collect()
 }
 
-/// What the Go program was told, as notes of one more worker.
+/// Converts the Go client's output into the history of one more worker.
 fn notes(lines: &[String]) -> Vec<Note> {
     let mut notes = Vec::new();
     for line in lines {

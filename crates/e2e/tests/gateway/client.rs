@@ -1,4 +1,4 @@
-//! A blocking client for HTTP/1, HTTP/2 and WebSocket that shows a response chunk by chunk.
+//! A blocking client for HTTP/1, HTTP/2 and WebSocket that exposes responses chunk by chunk.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -217,7 +217,7 @@ impl Http2 {
 
     fn wait<T>(&self, future: impl Future<Output = T>) -> T {
         let limited = async { tokio::time::timeout(LIMIT, future).await };
-        self.runtime.block_on(limited).expect("the server answers")
+        self.runtime.block_on(limited).expect("the server responds")
     }
 }
 
@@ -277,7 +277,6 @@ impl Response {
         }
     }
 
-    /// The next line, parsed.
     pub(crate) fn json(&mut self) -> Value {
         let line = self.line().expect("another line");
         serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error}: {line}"))
@@ -296,7 +295,7 @@ fn read_line(reader: &mut impl BufRead) -> String {
         .lines()
         .next()
         .expect("an open connection")
-        .expect("the server answers")
+        .expect("the server responds")
 }
 
 fn read_bytes(reader: &mut impl Read, length: usize) -> Vec<u8> {

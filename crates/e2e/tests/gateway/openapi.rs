@@ -22,7 +22,7 @@ impl OpenApi {
             .flat_map(|file| file["paths"].as_object().expect("paths").keys())
     }
 
-    /// Whether `value` is a valid success for `path`. Paths that are in no file have no rules.
+    /// Checks `value` against the success schema of `path`. Unknown paths accept anything.
     pub(crate) fn allows(&self, path: &str, value: &Value) -> bool {
         self.0.iter().all(|file| {
             let operation = file["paths"].get(path);

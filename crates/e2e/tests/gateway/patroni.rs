@@ -30,7 +30,7 @@ fn patroni_replaces_its_leader_while_a_member_is_down() {
     let Some(mut cluster) = Cluster::start(&[Subject::Kvorum; 3], &[]) else {
         return;
     };
-    // The source tree may be out of reach for another user.
+    // The source tree may be unreadable for that user.
     folder::copy(&packages, &cluster.folder().join("packages"));
     let postgresql = postgresql.canonicalize().unwrap();
     let mut nodes = ["one", "two"].map(|name| Node::start(name, &cluster, &postgresql));
@@ -83,7 +83,7 @@ impl Node {
         let config = json!({
             "scope": "test",
             "name": name,
-            "etcd3": { "hosts": ([0, 1, 2].map(|place| cluster.client_address(place).to_string())) },
+            "etcd3": { "hosts": ([0, 1, 2].map(|member| cluster.client_address(member).to_string())) },
             "restapi": { "listen": api, "connect_address": api },
             "watchdog": { "mode": "off" },
             "bootstrap": {
@@ -105,7 +105,7 @@ impl Node {
                 "parameters": { "unix_socket_directories": home, "shared_buffers": "8MB", "fsync": "off" },
             },
         });
-        fs::create_dir(&home).expect("a folder");
+        fs::create_dir(&home).expect("a directory");
         fs::write(home.join("patroni.yml"), config.to_string()).expect("a file");
         let mut command = Command::new("/usr/bin/python3");
         command

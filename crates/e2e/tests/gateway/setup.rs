@@ -27,7 +27,7 @@ pub(crate) struct Setup {
 
 impl Setup {
     pub(crate) fn ours(protocol: Protocol, flags: &[&str]) -> Self {
-        Self::start(Subject::Kvorum, protocol, flags).expect("our server")
+        Self::start(Subject::Kvorum, protocol, flags).expect("Kvorum is built")
     }
 
     /// With TLS, the server requires client certificates, and `client` has one without a common name.

@@ -1,5 +1,4 @@
-//! Our etcdctl and client against servers that want TLS and users: whom they let in, whom
-//! they refuse, and what happens when a server forgets who somebody was.
+//! Our etcdctl and client library with TLS and authentication, including token renewal.
 
 #[path = "../../../client/docs/secure.rs"]
 #[expect(unreachable_pub, reason = "an example is for other crates")]
@@ -28,10 +27,9 @@ on_each_server!(
     a_wrong_password_is_said_once_and_nothing_is_repeated
 );
 
-/// How long any answer may take.
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// A folder that is removed at the end.
+/// Removed on drop.
 struct Folder(PathBuf);
 
 impl Drop for Folder {
@@ -44,7 +42,7 @@ fn folder() -> Folder {
     Folder(new_folder())
 }
 
-/// A server with TLS, which asks clients for certificates.
+/// The server requires client certificates.
 fn secure_server(subject: Subject, certificates: &Certificates, name: &str) -> Option<Server> {
     let flags = [
         "--cert-file",
@@ -64,7 +62,7 @@ fn etcdctl(tool: &PathBuf, endpoint: &str, arguments: &[&str]) -> Outcome {
     run(&mut command, "", LIMIT)
 }
 
-/// What is the same with both tools: log lines apart, and texts about files apart.
+/// Returns the exit code, stdout and remaining stderr lines.
 fn comparable(outcome: &Outcome) -> (Option<i32>, String, Vec<String>) {
     let errors = outcome.stderr.lines();
     let errors = errors.filter(|line| !line.starts_with("{\"level\""));
@@ -170,9 +168,9 @@ fn a_certificate_for_another_host_is_refused(subject: Subject) {
     let get = [&flags[..], &["get", "a"]].concat();
     let outcome = etcdctl(&peers::etcdctl(), &server.endpoint(), &get);
     assert_eq!(outcome.code, Some(1));
-    let complaint = "certificate not valid for name";
-    assert!(outcome.stderr.contains(complaint), "{}", outcome.stderr);
-    // The library takes the name from its caller.
+    let expected_error = "certificate not valid for name";
+    assert!(outcome.stderr.contains(expected_error), "{}", outcome.stderr);
+    // The library lets the caller override the server name.
     let tls = Tls::new(&TlsOptions {
         ca_file: Some(files.path("ca.pem").into()),
         cert_file: Some(files.path("client.pem").into()),
@@ -181,15 +179,15 @@ fn a_certificate_for_another_host_is_refused(subject: Subject) {
         skip_verify: false,
     });
     let mut config = Config::new([server.endpoint()]);
-    config.tls = Some(tls.expect("good files"));
+    config.tls = Some(tls.expect("valid TLS files"));
     let client = Client::new(&config).expect("a client").with_timeout(LIMIT);
     block_on(async {
-        let status = client.status().await.expect("the server answers");
+        let status = client.status().await.expect("the server responds");
         assert_eq!(status.version, "3.7.1");
     });
 }
 
-/// Simple recipes make one certificate that is server and authority in one.
+/// Many tutorials use one certificate as both server certificate and CA.
 fn a_server_may_be_its_own_authority(subject: Subject) {
     let folder = folder();
     let files = Certificates::new(&folder.0);
@@ -204,7 +202,7 @@ fn a_server_may_be_its_own_authority(subject: Subject) {
     let (own, elsewhere) = (format!("--cacert={cert}"), server.endpoint());
     let elsewhere = elsewhere.replace("127.0.0.1", "localhost");
     for (endpoint, works) in [(server.endpoint(), true), (elsewhere, false)] {
-        // Whoever is refused tries again until his time is over.
+        // After a failed handshake, the tools retry until the timeout.
         let limit = format!("--command-timeout={}", if works { "60s" } else { "700ms" });
         for tool in [&official, &peers::etcdctl()] {
             let outcome = etcdctl(tool, &endpoint, &[&own, "get", "a", &limit]);
@@ -223,7 +221,7 @@ fn files_that_cannot_be_used_end_the_tool_at_once() {
     let folder = folder();
     let files = Certificates::new(&folder.0);
     let path = |name: &str| files.path(name);
-    for (flags, complaint) in [
+    for (flags, expected_error) in [
         (vec![format!("--cacert={}", path("none.pem"))], "none.pem"),
         (
             vec![format!("--cacert={}", path("server.key"))],
@@ -248,7 +246,7 @@ fn files_that_cannot_be_used_end_the_tool_at_once() {
         arguments.extend(["get", "a"]);
         let outcome = etcdctl(&peers::etcdctl(), "https://127.0.0.1:1", &arguments);
         assert_eq!(outcome.code, Some(128), "{flags:?}: {}", outcome.stderr);
-        assert!(outcome.stderr.contains(complaint), "{}", outcome.stderr);
+        assert!(outcome.stderr.contains(expected_error), "{}", outcome.stderr);
     }
 }
 
@@ -285,12 +283,12 @@ fn the_name_in_a_certificate_is_the_user(subject: Subject) {
         (code, text.as_str()),
         (Some(1), "Error: etcdserver: permission denied\n")
     );
-    let root = secure::connect(&server.endpoint(), &folder.0).expect("good files");
+    let root = secure::connect(&server.endpoint(), &folder.0).expect("valid TLS files");
     block_on(async {
-        let answer = root.with_timeout(LIMIT).put(&put("foreign")).await;
-        answer.expect("root may write everything");
+        let response = root.with_timeout(LIMIT).put(&put("foreign")).await;
+        response.expect("root may write everything");
     });
-    // A user by name outranks the certificate.
+    // `--user` takes precedence over the certificate.
     let (code, text) = etcdctl(&["--user=root:secret", "put", "foreign", "1"]);
     assert_eq!((code, text.as_str()), (Some(0), "OK\n"));
 }
@@ -302,23 +300,23 @@ fn put(key: &str) -> PutRequest {
     }
 }
 
-/// A server with the user `root`, who alone may do anything.
+/// Returns the server and a client for `root`.
 fn server_with_users(subject: Subject) -> Option<(Server, Client)> {
     let server = Server::start(subject, &[])?;
-    let nobody = Client::new(&Config::new([server.endpoint()])).expect("a client");
-    let nobody = nobody.with_timeout(LIMIT);
+    let anonymous = Client::new(&Config::new([server.endpoint()])).expect("a client");
+    let anonymous = anonymous.with_timeout(LIMIT);
     block_on(async {
-        nobody
+        anonymous
             .user_add("root", Some("secret"))
             .await
             .expect("a user");
-        nobody.role_add("root").await.expect("a role");
-        nobody
+        anonymous.role_add("root").await.expect("a role");
+        anonymous
             .user_grant_role("root", "root")
             .await
             .expect("a grant");
-        nobody.auth_enable().await.expect("authentication");
-        let refused = nobody.put(&put("k")).await.expect_err("nobody may write");
+        anonymous.auth_enable().await.expect("authentication");
+        let refused = anonymous.put(&put("k")).await.expect_err("anonymous writes are rejected");
         assert!(refused.says("etcdserver: user name is empty"), "{refused}");
     });
     let mut config = Config::new([server.endpoint()]);
@@ -330,23 +328,22 @@ fn server_with_users(subject: Subject) -> Option<(Server, Client)> {
     Some((server, root))
 }
 
-/// The next event's revision.
 async fn seen(watcher: &mut Watcher) -> i64 {
     let next = tokio::time::timeout(LIMIT, watcher.next()).await;
     let response = next
-        .expect("in time")
+        .expect("no timeout")
         .expect("no error")
-        .expect("it goes on");
+        .expect("the stream is open");
     let kv = response.events[0].kv.as_ref();
     kv.expect("events have a pair").mod_revision
 }
 
 async fn renewed(keeper: &mut LeaseKeeper) {
     let next = tokio::time::timeout(LIMIT, keeper.next()).await;
-    assert!(next.expect("in time").expect("no error").is_some());
+    assert!(next.expect("no timeout").expect("no error").is_some());
 }
 
-/// A server keeps its tokens in memory: a restart forgets them all.
+/// Simple tokens are kept in memory, so a restart invalidates them.
 fn a_forgotten_token_is_renewed_by_calls_watches_and_keep_alives(subject: Subject) {
     let Some((mut server, root)) = server_with_users(subject) else {
         return;
@@ -360,13 +357,13 @@ fn a_forgotten_token_is_renewed_by_calls_watches_and_keep_alives(subject: Subjec
             ..WatchCreateRequest::default()
         };
         let mut watcher = root.watch(request).await.expect("a watch");
-        let revision = |answer: kvorum_proto::etcdserverpb::PutResponse| {
-            answer.header.expect("answers have a header").revision
+        let revision = |response: kvorum_proto::etcdserverpb::PutResponse| {
+            response.header.expect("a response header").revision
         };
         let first = revision(root.put(&put("k")).await.expect("a put"));
         assert_eq!(seen(&mut watcher).await, first);
         server.restart();
-        // Finds the dead connection; a put would have to be given up.
+        // Detect the dead connection with a read. A put would fail.
         let read = RangeRequest {
             key: "k".into(),
             ..RangeRequest::default()
@@ -376,7 +373,7 @@ fn a_forgotten_token_is_renewed_by_calls_watches_and_keep_alives(subject: Subjec
         assert_eq!(seen(&mut watcher).await, second);
         let mut keeper = root.lease_keep_alive(LeaseId(lease));
         renewed(&mut keeper).await;
-        // A change of users makes tokens old; that is no error of the caller either.
+        // The client also handles tokens outdated by an auth change.
         root.role_add("another").await.expect("a role");
         root.put(&put("k")).await.expect("a put");
     });
@@ -395,8 +392,8 @@ fn a_wrong_password_is_said_once_and_nothing_is_repeated(subject: Subject) {
     let text = "etcdserver: authentication failed, invalid user ID or password";
     block_on(async {
         for refused in [
-            client.authenticate().await.expect_err("it is refused"),
-            client.put(&put("k")).await.expect_err("it is refused"),
+            client.authenticate().await.expect_err("the password is wrong"),
+            client.put(&put("k")).await.expect_err("the password is wrong"),
         ] {
             assert!(refused.says(text), "{refused}");
         }

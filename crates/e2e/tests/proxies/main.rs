@@ -14,7 +14,7 @@ use kvorum_proto::etcdserverpb::{
 };
 
 fn command(kind: &str, port: u16, endpoints: &str) -> Command {
-    let mut command = Command::new(Subject::Kvorum.etcd().expect("our server"));
+    let mut command = Command::new(Subject::Kvorum.etcd().expect("Kvorum is built"));
     command
         .args([kind, "start", "--endpoints", endpoints])
         .arg(format!("--listen-addr=127.0.0.1:{port}"));
@@ -22,7 +22,7 @@ fn command(kind: &str, port: u16, endpoints: &str) -> Command {
 }
 
 fn start(kind: &str) -> (Server, Process, u16) {
-    let server = Server::start(Subject::Kvorum, &[]).expect("our server");
+    let server = Server::start(Subject::Kvorum, &[]).expect("Kvorum is built");
     let port = free_port();
     let proxy = Process::spawn(&mut command(kind, port, &server.endpoint()));
     proxy

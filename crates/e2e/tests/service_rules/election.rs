@@ -35,8 +35,8 @@ fn campaigning(lease: i64, value: &'static str) -> CampaignRequest {
 
 async fn campaign(connection: &Connection, lease: i64, value: &'static str) -> CampaignResponse {
     let request = campaigning(lease, value);
-    let answer = connection.call(CAMPAIGN, &request).await;
-    answer.expect("campaign")
+    let response = connection.call(CAMPAIGN, &request).await;
+    response.expect("campaign")
 }
 
 async fn stand_in_line(connection: &Connection, lease: i64, value: &'static str) -> Stream {
@@ -53,30 +53,30 @@ async fn proclaim(
     let value = value.into();
     let request = ProclaimRequest { leader, value };
     let method = "v3electionpb.Election/Proclaim";
-    let answer: ProclaimResponse = connection.call(method, &request).await?;
-    Ok(answer.header.expect("header").revision)
+    let response: ProclaimResponse = connection.call(method, &request).await?;
+    Ok(response.header.expect("header").revision)
 }
 
 async fn resign(connection: &Connection, leader: Option<LeaderKey>) -> Result<i64, Failure> {
     let request = ResignRequest { leader };
     let method = "v3electionpb.Election/Resign";
-    let answer: ResignResponse = connection.call(method, &request).await?;
-    Ok(answer.header.expect("header").revision)
+    let response: ResignResponse = connection.call(method, &request).await?;
+    Ok(response.header.expect("header").revision)
 }
 
-/// Key and value of the leader, and the revision at which that was so.
+/// Returns `key=value` and the header revision.
 async fn leader(connection: &Connection) -> Result<(String, i64), Failure> {
     let name = Bytes::from_static(b"post");
     let method = "v3electionpb.Election/Leader";
-    let answer: LeaderResponse = connection.call(method, &LeaderRequest { name }).await?;
-    Ok(shown(answer))
+    let response: LeaderResponse = connection.call(method, &LeaderRequest { name }).await?;
+    Ok(shown(response))
 }
 
-fn shown(answer: LeaderResponse) -> (String, i64) {
-    let pair = answer.kv.expect("a pair");
+fn shown(response: LeaderResponse) -> (String, i64) {
+    let pair = response.kv.expect("a pair");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let who = format!("{}={}", text(&pair.key), text(&pair.value));
-    (who, answer.header.expect("header").revision)
+    let key_value = format!("{}={}", text(&pair.key), text(&pair.value));
+    (key_value, response.header.expect("header").revision)
 }
 
 fn a_campaign_waits_until_the_leader_resigns(subject: Subject) {
@@ -107,7 +107,7 @@ fn a_campaign_waits_until_the_leader_resigns(subject: Subject) {
         let (who, now) = leader(&connection).await.expect("leader");
         assert_eq!(who, "post/a=first");
 
-        // A handle of another time resigns nothing and says nothing.
+        // Resigning with a stale revision is a no-op.
         let mut stale = first.clone();
         stale.rev += 1;
         assert_eq!(resign(&connection, Some(stale)).await, Ok(now));
@@ -116,21 +116,21 @@ fn a_campaign_waits_until_the_leader_resigns(subject: Subject) {
 
         let won: CampaignResponse = answer(&mut second).await.expect("campaign");
         let pair = get(&connection, "post/b").await.expect("the key");
-        let handle = won.leader.expect("a handle");
+        let handle = won.leader.expect("a leader key");
         assert_eq!((&handle.key[..], handle.lease), (&b"post/b"[..], 0xb));
         assert_eq!(handle.rev, pair.create_revision);
-        // The header is that of the moment when the candidate got in line.
+        // The header has the revision at which the candidate was queued.
         assert_eq!(won.header.expect("header").revision, pair.create_revision);
-        // Resigning twice is as silent.
+        // Resigning twice is a no-op.
         assert_eq!(resign(&connection, Some(first)).await, Ok(now + 1));
 
-        // The end of the lease is the end of the leader, and a candidate whose lease is dead is
-        // elected all the same: unlike a lock it does not look.
+        // Revoking the lease ends the leadership. Unlike a lock waiter, a candidate wins even if its own
+        // lease is gone.
         revoke(&connection, 0xc).await;
         assert!(is_silent(&connection, &mut third).await);
         revoke(&connection, 0xb).await;
         let won: CampaignResponse = answer(&mut third).await.expect("campaign");
-        assert_eq!(won.leader.expect("a handle").key, "post/c");
+        assert_eq!(won.leader.expect("a leader key").key, "post/c");
         let nobody = refused(2, "election: no leader");
         assert_eq!(leader(&connection).await, nobody);
     });
@@ -144,16 +144,16 @@ fn a_leader_proclaims_and_others_cannot(subject: Subject) {
         let connection = connect(&server).await;
         grant(&connection, 0xa).await;
         let won = campaign(&connection, 0xa, "first").await;
-        let handle = won.leader.expect("a handle");
+        let handle = won.leader.expect("a leader key");
         let revision = won.header.expect("header").revision;
         let proclaimed = proclaim(&connection, Some(handle.clone()), "better").await;
         assert_eq!(proclaimed, Ok(revision + 1));
-        let seen = leader(&connection).await.expect("leader");
-        assert_eq!(seen, ("post/a=better".to_owned(), revision + 1));
+        let observed = leader(&connection).await.expect("leader");
+        assert_eq!(observed, ("post/a=better".to_owned(), revision + 1));
         let pair = get(&connection, "post/a").await.expect("the key");
         assert_eq!((pair.create_revision, pair.lease), (handle.rev, 0xa));
 
-        // The value hangs on the lease of the handle; without one on a lease of its own.
+        // The key uses the lease in the leader key, or a new one if that is 0.
         let mut free = handle.clone();
         free.lease = 0;
         let proclaimed = proclaim(&connection, Some(free), "loose").await;
@@ -187,22 +187,22 @@ fn a_candidate_that_campaigns_again_proclaims(subject: Subject) {
         grant(&connection, 0xa).await;
         let won = campaign(&connection, 0xa, "first").await;
         let revision = won.header.expect("header").revision;
-        // The same value is no change, another one is.
+        // Only a different value causes a write.
         let again = campaign(&connection, 0xa, "first").await;
         assert_eq!(again, won);
         let again = campaign(&connection, 0xa, "second").await;
         assert_eq!(again.leader, won.leader);
-        // Its header is older than its own proclamation: it is that of the look at the line.
+        // The header comes from the read that precedes the update.
         assert_eq!(again.header.expect("header").revision, revision);
-        let seen = leader(&connection).await.expect("leader");
-        assert_eq!(seen, ("post/a=second".to_owned(), revision + 1));
+        let observed = leader(&connection).await.expect("leader");
+        assert_eq!(observed, ("post/a=second".to_owned(), revision + 1));
 
-        // Without a lease of its own each campaign is another candidate.
+        // A campaign without a lease is always a new candidate.
         let mut waiting = begin(&connection, CAMPAIGN, &campaigning(0, "third")).await;
         assert!(is_silent(&connection, &mut waiting).await);
         revoke(&connection, 0xa).await;
         let won: CampaignResponse = answer(&mut waiting).await.expect("campaign");
-        let handle = won.leader.expect("a handle");
+        let handle = won.leader.expect("a leader key");
         assert_eq!(handle.key, format!("post/{:x}", handle.lease));
     });
 }
@@ -222,33 +222,33 @@ fn observers_see_the_leader_and_each_change(subject: Subject) {
         assert!(is_silent(&connection, &mut early).await);
 
         let first = campaign(&connection, 0xa, "first").await;
-        let handle = first.leader.expect("a handle");
+        let handle = first.leader.expect("a leader key");
         let expected = |who: &str, revision| (who.to_owned(), revision);
-        let seen = shown(answer(&mut early).await.expect("a leader"));
-        assert_eq!(seen, expected("post/a=first", handle.rev));
+        let observed = shown(answer(&mut early).await.expect("a leader"));
+        assert_eq!(observed, expected("post/a=first", handle.rev));
 
         let mut late = begin(&connection, observe, &request).await;
-        let seen = shown(answer(&mut late).await.expect("a leader"));
-        assert_eq!(seen, expected("post/a=first", handle.rev));
+        let observed = shown(answer(&mut late).await.expect("a leader"));
+        assert_eq!(observed, expected("post/a=first", handle.rev));
 
-        // The other candidate is in line and not seen; every word of the leader is.
+        // Observers see every proclamation, but not waiting candidates.
         let mut waiting = stand_in_line(&connection, 0xb, "second").await;
         let second = get(&connection, "post/b").await.expect("the key");
         for value in ["more", "and more"] {
             let revision = proclaim(&connection, Some(handle.clone()), value).await;
             let revision = revision.expect("proclaim");
             for observer in [&mut early, &mut late] {
-                let seen = shown(answer(observer).await.expect("a leader"));
-                assert_eq!(seen, expected(&format!("post/a={value}"), revision));
+                let observed = shown(answer(observer).await.expect("a leader"));
+                assert_eq!(observed, expected(&format!("post/a={value}"), revision));
             }
         }
         let resigned = resign(&connection, Some(handle)).await.expect("resign");
         let won: CampaignResponse = answer(&mut waiting).await.expect("campaign");
-        assert_eq!(won.leader.expect("a handle").rev, second.create_revision);
+        assert_eq!(won.leader.expect("a leader key").rev, second.create_revision);
         for observer in [&mut early, &mut late] {
-            let seen = shown(answer(observer).await.expect("a leader"));
-            assert_eq!(seen, expected("post/b=second", resigned));
-            // Nothing is said of an empty post.
+            let observed = shown(answer(observer).await.expect("a leader"));
+            assert_eq!(observed, expected("post/b=second", resigned));
+            // No further message follows, even when the last leader leaves.
             assert!(is_silent(&connection, observer).await);
         }
         revoke(&connection, 0xb).await;
@@ -256,9 +256,9 @@ fn observers_see_the_leader_and_each_change(subject: Subject) {
     });
 }
 
-/// Observers that had no room when the leader spoke were left with its older word for good.
+/// An observer whose stream is full during a proclamation must not be stuck with an old value.
 fn an_observer_that_was_slow_learns_the_newest_word(subject: Subject) {
-    /// Together they are far more than what a server keeps for one stream.
+    /// In total, far more than a server buffers per stream.
     const WORDS: usize = 200;
     const WORD_BYTES: usize = 64 << 10;
     const SMALL_WINDOW: u32 = 65_535;
@@ -270,25 +270,25 @@ fn an_observer_that_was_slow_learns_the_newest_word(subject: Subject) {
         grant(&connection, 0xa).await;
         let won = campaign(&connection, 0xa, "first").await;
         let slow = Connection::open_with_window(server.port(), SMALL_WINDOW).await;
-        let slow = slow.expect("connects");
+        let slow = slow.expect("the server accepts connections");
         let name = Bytes::from_static(b"post");
         let method = "v3electionpb.Election/Observe";
         let mut observer = begin(&slow, method, &LeaderRequest { name }).await;
-        let seen = shown(answer(&mut observer).await.expect("a leader"));
-        assert_eq!(seen.0, "post/a=first");
+        let observed = shown(answer(&mut observer).await.expect("a leader"));
+        assert_eq!(observed.0, "post/a=first");
         for _ in 0..WORDS {
-            let word = vec![b'w'; WORD_BYTES];
-            let proclaimed = proclaim(&connection, won.leader.clone(), word).await;
+            let value = vec![b'w'; WORD_BYTES];
+            let proclaimed = proclaim(&connection, won.leader.clone(), value).await;
             proclaimed.expect("proclaim");
         }
         let last = proclaim(&connection, won.leader, "last").await;
         let last = ("post/a=last".to_owned(), last.expect("proclaim"));
         let mut before = 0;
         loop {
-            let seen = shown(answer(&mut observer).await.expect("a leader"));
-            assert!(seen.1 > before, "backwards");
-            before = seen.1;
-            if seen == last {
+            let observed = shown(answer(&mut observer).await.expect("a leader"));
+            assert!(observed.1 > before, "the revision did not increase");
+            before = observed.1;
+            if observed == last {
                 break;
             }
         }
@@ -306,10 +306,10 @@ fn election_calls_that_cannot_be_are_refused(subject: Subject) {
         assert_eq!(resign(&connection, None).await, missing());
         let nobody = refused(2, "election: no leader");
         assert_eq!(leader(&connection).await, nobody);
-        let answer = connection.call(CAMPAIGN, &campaigning(99, "x")).await;
-        let answer = answer.map(|_: CampaignResponse| ());
+        let response = connection.call(CAMPAIGN, &campaigning(99, "x")).await;
+        let response = response.map(|_: CampaignResponse| ());
         let unknown = refused(2, "etcdserver: requested lease not found");
-        assert_eq!(answer, unknown);
+        assert_eq!(response, unknown);
     });
 }
 

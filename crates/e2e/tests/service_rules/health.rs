@@ -1,4 +1,4 @@
-//! The health service of gRPC, and what a call says beside its message.
+//! The gRPC health service, and request metadata.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -43,8 +43,8 @@ fn one_service_is_healthy_and_others_are_unknown(subject: Subject) {
             ("etcdserverpb.KV", refused(5, "unknown service")),
         ] {
             let request = asked(service);
-            let told = connection.call("grpc.health.v1.Health/Check", &request);
-            assert_eq!(told.await, expected, "{service:?}");
+            let response = connection.call("grpc.health.v1.Health/Check", &request);
+            assert_eq!(response.await, expected, "{service:?}");
         }
 
         let list = connection.call("grpc.health.v1.Health/List", &());
@@ -56,8 +56,8 @@ fn one_service_is_healthy_and_others_are_unknown(subject: Subject) {
         for (service, expected) in [("", serving), ("etcd", unknown)] {
             let method = "grpc.health.v1.Health/Watch";
             let mut watch = begin(&connection, method, &asked(service)).await;
-            let told: Result<HealthCheckResponse, Failure> = answer(&mut watch).await;
-            assert_eq!(told, Ok(expected), "{service:?}");
+            let response: Result<HealthCheckResponse, Failure> = answer(&mut watch).await;
+            assert_eq!(response, Ok(expected), "{service:?}");
             assert!(is_silent(&connection, &mut watch).await, "{service:?}");
         }
     });
@@ -74,9 +74,9 @@ async fn range_with(connection: &Connection, headers: &[(&str, &[u8])]) -> Resul
     answer::<RangeResponse>(&mut call).await.map(drop)
 }
 
-/// How many calls were counted, by version of the client and kind.
+/// Keyed by the labels for client API version and call type.
 fn counted(server: &Server) -> BTreeMap<String, f64> {
-    let page = get(server.port(), "/metrics").expect("a page");
+    let page = get(server.port(), "/metrics").expect("an HTTP response");
     let samples = samples(&page.body).into_iter();
     samples
         .filter_map(|(name, value)| {
@@ -107,8 +107,8 @@ fn calls_say_who_asks_and_what_they_require(subject: Subject) {
             );
         }
         let invalid = refused(3, "etcdserver: invalid client api version");
-        let told = range_with(&connection, &[(version, b"3.\xff")]).await;
-        assert_eq!(told, invalid);
+        let response = range_with(&connection, &[(version, b"3.\xff")]).await;
+        assert_eq!(response, invalid);
 
         let request = kvorum_proto::etcdserverpb::WatchRequest::default();
         let headers = [(version, &b"3.5"[..]), ("hasleader", b"true")];
@@ -121,12 +121,12 @@ fn calls_say_who_asks_and_what_they_require(subject: Subject) {
             (r#"client_api_version="3.5",type="stream""#, 1.0),
             (r#"client_api_version="3.5",type="unary""#, 2.0),
             ("client_api_version=\"drei f\u{fc}nf\",type=\"unary\"", 1.0),
-            // The check of silence asks too.
+            // Includes the range sent by `has_no_response_yet`.
             (r#"client_api_version="unknown",type="unary""#, 3.0),
         ];
         let expected = expected.map(|(labels, count)| (labels.to_owned(), count));
         let expected = BTreeMap::from(expected);
-        // Official members count a stream when its turn comes, which may be later than that of another call.
+        // Official members may count the stream after a later call has completed.
         let started = Instant::now();
         while counted(&server) != expected {
             assert!(started.elapsed() < LIMIT, "{:?}", counted(&server));

@@ -1,4 +1,4 @@
-//! Where a server listens and when it says that it is ready.
+//! Listeners and readiness notification.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -28,7 +28,7 @@ fn a_unix_socket_serves_etcdctl(subject: Subject) {
     let Some(etcdctl) = peer("etcd-3.7.1", "etcdctl") else {
         return;
     };
-    // A name and a number are a file in the working folder, a path is itself.
+    // `host:port` names a socket file in the working directory; a path is used as is.
     let folder = new_folder();
     let path = format!("unix://{}/socket", folder.display());
     for url in ["unix://localhost:23790", &path] {
@@ -37,19 +37,19 @@ fn a_unix_socket_serves_etcdctl(subject: Subject) {
             break;
         };
         let working = server.data_directory();
-        let working = working.parent().expect("a folder");
+        let working = working.parent().expect("a directory");
         let etcdctl = |arguments: &[&str]| {
             let mut command = Command::new(&etcdctl);
             command.current_dir(working).args(["--endpoints", url]);
             let outcome = run(command.args(arguments), "", LIMIT);
             (outcome.code, outcome.stdout)
         };
-        let said = |text: &str| (Some(0), text.to_owned());
-        assert_eq!(etcdctl(&["put", "k", "v"]), said("OK\n"), "{url}");
-        assert_eq!(etcdctl(&["get", "k"]), said("k\nv\n"), "{url}");
-        // The file that a killed process left is in nobody's way.
+        let success = |text: &str| (Some(0), text.to_owned());
+        assert_eq!(etcdctl(&["put", "k", "v"]), success("OK\n"), "{url}");
+        assert_eq!(etcdctl(&["get", "k"]), success("k\nv\n"), "{url}");
+        // A stale socket file does not block a restart.
         server.restart();
-        assert_eq!(etcdctl(&["get", "k"]), said("k\nv\n"), "{url}");
+        assert_eq!(etcdctl(&["get", "k"]), success("k\nv\n"), "{url}");
     }
     let _ = fs::remove_dir_all(folder);
 }
@@ -85,14 +85,14 @@ fn ports_of_their_own_serve_their_part_alone(subject: Subject) {
         ("/debug/vars", 200, 404),
         ("/nothing", 404, 404),
     ] {
-        let seen = (status(http, path), status(metrics, path));
-        assert_eq!(seen, (Some(on_http), Some(on_metrics)), "{path}");
-        assert_eq!(status(server.port(), path), None, "{path}: gRPC alone");
+        let observed = (status(http, path), status(metrics, path));
+        assert_eq!(observed, (Some(on_http), Some(on_metrics)), "{path}");
+        assert_eq!(status(server.port(), path), None, "{path}: the port must serve only gRPC");
     }
-    // Both pages are of the same member. It counts behind the answer.
+    // Both ports show the same metrics, which are updated after the response.
     for port in [http, metrics] {
         server.wait("counted put", || {
-            let page = get(port, "/metrics").expect("a page");
+            let page = get(port, "/metrics").expect("an HTTP response");
             (samples(&page.body)["etcd_mvcc_put_total"] == 1.0).then_some(())
         });
     }
@@ -104,8 +104,8 @@ async fn put_once(connection: &Connection) -> bool {
         key: "k".into(),
         ..PutRequest::default()
     };
-    let answer = connection.call("etcdserverpb.KV/Put", &request).await;
-    answer.map(|_: PutResponse| ()).is_ok()
+    let response = connection.call("etcdserverpb.KV/Put", &request).await;
+    response.map(|_: PutResponse| ()).is_ok()
 }
 
 fn a_port_in_use_is_refused_unless_both_share_it(subject: Subject) {
@@ -119,18 +119,18 @@ fn a_port_in_use_is_refused_unless_both_share_it(subject: Subject) {
         let Some(first) = Server::start(subject, first) else {
             return;
         };
-        let second = Server::prepare(subject, second).expect("it is there");
-        let mut beside = Process::spawn(&mut second.command(first.port()));
+        let second = Server::prepare(subject, second).expect("the binary is installed");
+        let mut second_process = Process::spawn(&mut second.command(first.port()));
         if shared {
-            let ready = beside.wait_for(subject.ready_line(), 0, LIMIT);
-            assert!(ready.is_some(), "{}", beside.lines().join("\n"));
+            let ready = second_process.wait_for(subject.ready_line(), 0, LIMIT);
+            assert!(ready.is_some(), "{}", second_process.lines().join("\n"));
         } else {
-            let (status, _) = beside.wait_exit(LIMIT).expect("it gives up");
+            let (status, _) = second_process.wait_exit(LIMIT).expect("the second server exits");
             assert_eq!(status.code(), Some(1));
             let port = first.port();
             let text = format!("listen tcp 127.0.0.1:{port}: bind: address already in use");
-            let told = beside.lines().iter().any(|line| line.contains(&text));
-            assert!(told, "{}", beside.lines().join("\n"));
+            let logged = second_process.lines().iter().any(|line| line.contains(&text));
+            assert!(logged, "{}", second_process.lines().join("\n"));
         }
     }
 }
@@ -142,25 +142,25 @@ fn readiness_is_told_when_it_is_true_and_not_before(subject: Subject) {
     let folder = new_folder();
     let path = folder.join("notify");
     let socket = UnixDatagram::bind(&path).expect("a socket");
-    socket.set_read_timeout(Some(LIMIT)).expect("a limit");
+    socket.set_read_timeout(Some(LIMIT)).expect("the timeout is set");
 
-    // A second process on the same data waits for the first one to end, and is not ready.
+    // A second process is not ready while it waits for the data directory lock.
     let port = free_port();
     let mut second = Process::spawn(first.command(port).env("NOTIFY_SOCKET", &path));
     let waits = second.wait_for("locked by another process", 0, LIMIT);
     assert!(waits.is_some(), "{}", second.lines().join("\n"));
     let mut message = [0; 64];
-    socket.set_nonblocking(true).expect("it can");
+    socket.set_nonblocking(true).expect("the blocking mode is set");
     let early = socket.recv(&mut message).map_err(|error| error.kind());
     assert_eq!(early, Err(ErrorKind::WouldBlock));
-    socket.set_nonblocking(false).expect("it can");
+    socket.set_nonblocking(false).expect("the blocking mode is set");
 
     first.kill();
     let length = socket.recv(&mut message).expect("a message");
     assert_eq!(message[..length].trim_ascii_end(), b"READY=1");
-    // It holds what it says.
+    // It accepts writes as soon as it reports readiness.
     block_on(async {
-        let connection = Connection::open(port).await.expect("connects");
+        let connection = Connection::open(port).await.expect("the server accepts connections");
         put(&connection, "k", "v").await;
     });
     second.kill();

@@ -38,11 +38,11 @@ async fn lock(
 /// The revision of the unlock.
 async fn unlock(connection: &Connection, key: &'static str) -> Result<i64, Failure> {
     let key = Bytes::from_static(key.as_bytes());
-    let answer: UnlockResponse = connection.call(UNLOCK, &UnlockRequest { key }).await?;
-    Ok(answer.header.expect("header").revision)
+    let response: UnlockResponse = connection.call(UNLOCK, &UnlockRequest { key }).await?;
+    Ok(response.header.expect("header").revision)
 }
 
-/// Asks for the lock `job` and waits until the call stands in line.
+/// Requests the lock `job` and waits until the call is queued.
 async fn stand_in_line(connection: &Connection, lease: i64) -> Stream {
     let waiting = begin(connection, LOCK, &request("job", lease)).await;
     until(connection, EventType::Put, format!("job/{lease:x}")).await;
@@ -64,21 +64,21 @@ fn a_lock_is_a_key_named_after_its_lease(subject: Subject) {
             let header = locked.header.expect("header");
             assert_eq!(header.revision, pair.create_revision);
             assert_ne!((header.cluster_id, header.member_id), (0, 0));
-            // Whoever has the lock has it: no second key, no second version.
+            // Locking again with the same lease writes nothing.
             let again = lock(&connection, name, 0x1a2b).await.expect("lock");
             assert_eq!((again.key, again.header), (locked.key, Some(header)));
         }
 
-        // Without a lease the lock gets one of a minute.
+        // Without a lease, the server grants one with a 60 s TTL.
         let locked = lock(&connection, "other", 0).await.expect("lock");
         let pair = get(&connection, locked.key.clone()).await.expect("the key");
         assert_eq!(locked.key, format!("other/{:x}", pair.lease));
-        let ask = LeaseTimeToLiveRequest {
+        let ttl_request = LeaseTimeToLiveRequest {
             id: pair.lease,
             keys: true,
         };
         let lease: LeaseTimeToLiveResponse = connection
-            .call("etcdserverpb.Lease/LeaseTimeToLive", &ask)
+            .call("etcdserverpb.Lease/LeaseTimeToLive", &ttl_request)
             .await
             .expect("time to live");
         assert_eq!((lease.granted_ttl, lease.keys), (60, vec![locked.key]));
@@ -97,7 +97,7 @@ fn a_lock_passes_on_in_the_order_of_arrival(subject: Subject) {
         lock(&connection, "job", 1).await.expect("lock");
         let mut second = stand_in_line(&connection, 2).await;
         let mut third = stand_in_line(&connection, 3).await;
-        // Keys that only begin alike are in nobody's way.
+        // Keys that merely share the prefix are not part of the queue.
         put(&connection, "jobs", "").await;
         assert!(is_silent(&connection, &mut second).await);
 
@@ -125,11 +125,11 @@ fn a_waiting_lock_whose_lease_dies_is_told(subject: Subject) {
         lock(&connection, "job", 1).await.expect("lock");
         let mut waiting = stand_in_line(&connection, 2).await;
         revoke(&connection, 2).await;
-        // It is told when its turn comes, not before.
+        // The error comes only when the waiter reaches the front of the queue.
         assert!(is_silent(&connection, &mut waiting).await);
         unlock(&connection, "job/1").await.expect("unlock");
-        let told: Result<LockResponse, Failure> = answer(&mut waiting).await;
-        assert_eq!(told, refused(2, "mutex: session is expired"));
+        let response: Result<LockResponse, Failure> = answer(&mut waiting).await;
+        assert_eq!(response, refused(2, "mutex: session is expired"));
     });
 }
 
@@ -147,7 +147,7 @@ fn a_lock_call_that_is_taken_back_leaves_no_key(subject: Subject) {
         stand_in_line(&connection, 2).await.reset();
         until(&connection, EventType::Delete, "job/2").await;
 
-        // The same when the whole connection goes away.
+        // The same happens when the connection closes.
         let other = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -155,40 +155,39 @@ fn a_lock_call_that_is_taken_back_leaves_no_key(subject: Subject) {
         let port = server.port();
         let gone = std::thread::spawn(move || {
             other.block_on(async {
-                let connection = Connection::open(port).await.expect("connects");
+                let connection = Connection::open(port).await.expect("the server accepts connections");
                 stand_in_line(&connection, 3).await;
             });
         });
         gone.join().expect("the other client");
         until(&connection, EventType::Delete, "job/3").await;
 
-        // And when the caller's own time is over.
-        // Long enough for its key to be written on a machine that is busy with something else.
+        // And when the deadline expires. It is long enough for the key to be written on a busy machine.
         let headers = [("grpc-timeout", "5S")];
         let mut late = connection.start(LOCK, &headers).await.expect("a stream");
         let bytes = prost::Message::encode_to_vec(&request("job", 4));
         late.send_raw(kvorum_e2e::grpc::frame(&bytes), true)
             .expect("sent");
         until(&connection, EventType::Delete, "job/4").await;
-        // Official etcd says it or resets the stream, whatever comes first.
-        let told: Result<LockResponse, Failure> = answer(&mut late).await;
-        assert!(told.is_err());
+        // Official etcd either returns an error or resets the stream.
+        let response: Result<LockResponse, Failure> = answer(&mut late).await;
+        assert!(response.is_err());
 
         unlock(&connection, "job/1").await.expect("unlock");
-        lock(&connection, "job", 2).await.expect("nobody is left");
+        lock(&connection, "job", 2).await.expect("the lock is free");
     });
 }
 
-/// A call that was taken back after its key was written and before it knew of that left the key in
-/// line until the end of its lease. Official etcd does so still, which makes this ours alone.
+/// A canceled call must neither leave its key queued nor win the lock, even if the reset races with its put
+/// or with an unlock. Official etcd leaks such keys, so this runs only on Kvorum.
 ///
-/// Somebody holds the lock meanwhile: a call that got it before it was taken back would keep it.
+/// The lock is held meanwhile, because a call that acquired it before the cancellation would keep it.
 #[test]
 fn a_lock_call_that_is_taken_back_at_once_leaves_no_key() {
     const CALLS: i64 = 200;
     const HOLDER: i64 = CALLS + 1;
     const LAST: i64 = CALLS + 2;
-    let server = Server::start(Subject::Kvorum, &[]).expect("ours is always there");
+    let server = Server::start(Subject::Kvorum, &[]).expect("Kvorum is built");
     block_on(async {
         let connection = connect(&server).await;
         for lease in 1..=LAST {
@@ -197,14 +196,14 @@ fn a_lock_call_that_is_taken_back_at_once_leaves_no_key() {
         let held = lock(&connection, "job", HOLDER).await.expect("lock");
         for lease in 1..=CALLS {
             let mut call = begin(&connection, LOCK, &request("job", lease)).await;
-            // Some calls are taken back before they arrive, some on their way, some when they wait.
+            // Cancel at different stages: unsent, in flight and waiting.
             for _ in 0..lease % 4 {
                 tokio::task::yield_now().await;
             }
             call.reset();
         }
-        let given_back = UnlockRequest { key: held.key };
-        let unlocked: Result<UnlockResponse, Failure> = connection.call(UNLOCK, &given_back).await;
+        let unlock_request = UnlockRequest { key: held.key };
+        let unlocked: Result<UnlockResponse, Failure> = connection.call(UNLOCK, &unlock_request).await;
         unlocked.expect("unlock");
         let last = lock(&connection, "job", LAST).await.expect("lock");
         assert_eq!(last.key, format!("job/{LAST:x}"));

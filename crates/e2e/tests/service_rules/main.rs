@@ -1,6 +1,5 @@
-//! The services beside reads, writes and watches: locks, elections, the care of a member, health,
-//! long lists in chunks; and the process around them: warnings, stopping, listeners, readiness.
-//! What official etcd 3.7.1 answers was learnt from it, and ours must answer the same.
+//! Locks, elections, maintenance, health and range streams, plus slow-request warnings, shutdown, listeners
+//! and readiness. The expected responses are those of official etcd 3.7.1.
 
 mod election;
 mod health;
@@ -26,7 +25,7 @@ use kvorum_proto::mvccpb::event::EventType;
 use prost::Message;
 
 async fn connect(server: &Server) -> Connection {
-    Connection::open(server.port()).await.expect("connects")
+    Connection::open(server.port()).await.expect("the server accepts connections")
 }
 
 fn refused<T>(code: u32, message: &str) -> Result<T, Failure> {
@@ -34,14 +33,14 @@ fn refused<T>(code: u32, message: &str) -> Result<T, Failure> {
     Err(Failure::Status { code, message })
 }
 
-/// Grants a lease of this number that outlives every test.
+/// The TTL outlasts any test.
 async fn grant(connection: &Connection, id: i64) {
     let grant = LeaseGrantRequest { ttl: 1000, id };
     let granted = connection.call("etcdserverpb.Lease/LeaseGrant", &grant);
     let _: LeaseGrantResponse = granted.await.expect("grant");
 }
 
-/// Ends a lease; the revision after that.
+/// Returns the resulting revision.
 async fn revoke(connection: &Connection, id: i64) -> i64 {
     let revoke = LeaseRevokeRequest { id };
     let revoked = connection.call("etcdserverpb.Lease/LeaseRevoke", &revoke);
@@ -56,11 +55,11 @@ async fn put(connection: &Connection, key: impl Into<Bytes>, value: impl Into<By
         value: value.into(),
         ..PutRequest::default()
     };
-    let answer: PutResponse = connection
+    let response: PutResponse = connection
         .call("etcdserverpb.KV/Put", &request)
         .await
         .expect("put");
-    answer.header.expect("header").revision
+    response.header.expect("header").revision
 }
 
 async fn get(connection: &Connection, key: impl Into<Bytes>) -> Option<KeyValue> {
@@ -68,12 +67,12 @@ async fn get(connection: &Connection, key: impl Into<Bytes>) -> Option<KeyValue>
         key: key.into(),
         ..RangeRequest::default()
     };
-    let answer = connection.call("etcdserverpb.KV/Range", &request).await;
-    let mut answer: RangeResponse = answer.expect("range");
-    answer.kvs.pop()
+    let response = connection.call("etcdserverpb.KV/Range", &request).await;
+    let mut response: RangeResponse = response.expect("range");
+    response.kvs.pop()
 }
 
-/// Sends the one request of a call that may have to wait for its answer.
+/// Sends a request without waiting for the response.
 async fn begin(connection: &Connection, method: &str, request: &impl Message) -> Stream {
     let mut stream = connection.start(method, &[]).await.expect("a stream");
     let sent = stream.send_raw(frame(&request.encode_to_vec()), true);
@@ -81,19 +80,18 @@ async fn begin(connection: &Connection, method: &str, request: &impl Message) ->
     stream
 }
 
-/// The answer to a call begun with [`begin`].
 async fn answer<A: Message + Default>(stream: &mut Stream) -> Result<A, Failure> {
-    stream.next().await.map(|answer| answer.expect("an answer"))
+    stream.next().await.map(|response| response.expect("a response"))
 }
 
-/// Whether nothing has come on the stream, after the server had time for another request.
+/// Makes one round trip first, so that the server has had time to respond.
 async fn is_silent(connection: &Connection, stream: &mut Stream) -> bool {
     get(connection, "nothing").await;
     let next = tokio::time::timeout(Duration::ZERO, stream.next_bytes());
     next.await.is_err()
 }
 
-/// Waits until the history of `key` has a put or a delete.
+/// Past events count too.
 async fn until(connection: &Connection, kind: EventType, key: impl Into<Bytes>) {
     let create = WatchCreateRequest {
         key: key.into(),

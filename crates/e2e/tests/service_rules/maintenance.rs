@@ -1,4 +1,4 @@
-//! Care of one member: leadership, downgrades, alarms, status, hashes.
+//! The Maintenance service: leadership, downgrades, alarms, status and hashes.
 
 use kvorum_e2e::grpc::{Connection, Failure, block_on};
 use kvorum_e2e::http::get;
@@ -28,15 +28,14 @@ on_each_server!(
 
 async fn status(connection: &Connection) -> StatusResponse {
     let method = "etcdserverpb.Maintenance/Status";
-    let answer = connection.call(method, &StatusRequest {}).await;
-    answer.expect("status")
+    let response = connection.call(method, &StatusRequest {}).await;
+    response.expect("status")
 }
 
-/// Waits for the end of a start: official etcd serves before it knows the versions of cluster and
-/// storage.
+/// Official etcd starts serving before the cluster and storage versions are set.
 fn settle(server: &Server) {
     server.wait("settled versions", || {
-        let page = get(server.port(), "/version").expect("a page");
+        let page = get(server.port(), "/version").expect("an HTTP response");
         let is_settled = page.body.contains(r#""etcdcluster":"3.7.0""#)
             && page.body.contains(r#""storage":"3.7.0""#);
         is_settled.then_some(())
@@ -70,13 +69,13 @@ fn a_downgrade_is_checked_begun_and_cancelled(subject: Subject) {
     settle(&server);
     block_on(async {
         let connection = connect(&server).await;
-        let ask = async |action: i32, version: &str| -> Result<String, Failure> {
+        let downgrade = async |action: i32, version: &str| -> Result<String, Failure> {
             let version = version.to_owned();
             let method = "etcdserverpb.Maintenance/Downgrade";
             let request = DowngradeRequest { action, version };
-            let answer: DowngradeResponse = connection.call(method, &request).await?;
-            assert_ne!(answer.header.expect("header").revision, 0);
-            Ok(answer.version)
+            let response: DowngradeResponse = connection.call(method, &request).await?;
+            assert_ne!(response.header.expect("header").revision, 0);
+            Ok(response.version)
         };
         let [validate, enable, cancel] = [
             DowngradeAction::Validate as i32,
@@ -86,48 +85,47 @@ fn a_downgrade_is_checked_begun_and_cancelled(subject: Subject) {
         let none = DowngradeInfo::default();
         assert_eq!(status(&connection).await.downgrade_info, Some(none.clone()));
 
-        let now = || Ok("3.7".to_owned());
+        let current_version = || Ok("3.7".to_owned());
         for target in ["3.6", "3.6.0", "3.6.9"] {
-            assert_eq!(ask(validate, target).await, now(), "{target}");
+            assert_eq!(downgrade(validate, target).await, current_version(), "{target}");
         }
         for action in [validate, enable] {
             for target in ["3.5", "3.7", "3.8", "2.6"] {
                 let expected = refused(3, "etcdserver: invalid downgrade target version");
-                assert_eq!(ask(action, target).await, expected, "{target}");
+                assert_eq!(downgrade(action, target).await, expected, "{target}");
             }
             for target in ["", "3", "x.y", "3.6.x"] {
                 let expected = refused(3, "etcdserver: wrong downgrade target version format");
-                assert_eq!(ask(action, target).await, expected, "{target}");
+                assert_eq!(downgrade(action, target).await, expected, "{target}");
             }
         }
         let unknown = refused(2, "etcdserver: unknown method");
-        assert_eq!(ask(9, "3.6").await, unknown);
+        assert_eq!(downgrade(9, "3.6").await, unknown);
         assert_eq!(
-            ask(cancel, "").await,
-            now(),
-            "nothing to cancel is no error"
+            downgrade(cancel, "").await,
+            current_version(),
+            "canceling without a downgrade must succeed"
         );
 
-        assert_eq!(ask(enable, "3.6").await, now());
+        assert_eq!(downgrade(enable, "3.6").await, current_version());
         let begun = status(&connection).await.downgrade_info.expect("the state");
         assert!(begun.enabled);
         assert_eq!(begun.target_version, "3.6.0");
-        // Some seconds later the cluster is at 3.6 and refuses the target before it looks further.
+        // Once the cluster version has dropped to 3.6, the target check fails first.
         let in_progress = refused(9, "etcdserver: cluster has a downgrade job in progress");
         let already = refused(3, "etcdserver: invalid downgrade target version");
         for action in [validate, enable] {
-            let told = ask(action, "3.6").await;
-            assert!(told == in_progress || told == already, "{told:?}");
+            let result = downgrade(action, "3.6").await;
+            assert!(result == in_progress || result == already, "{result:?}");
         }
-        ask(cancel, "ignored").await.expect("cancel");
+        downgrade(cancel, "ignored").await.expect("cancel");
         assert_eq!(status(&connection).await.downgrade_info, Some(none));
     });
 }
 
-/// Kind of an alarm and the member that it names.
 type Listed = (i32, u64);
 
-/// What an alarm call lists, in order.
+/// Returns the alarms in the response, sorted.
 async fn alarm(
     connection: &Connection,
     action: AlarmAction,
@@ -140,9 +138,9 @@ async fn alarm(
         alarm: kind as i32,
     };
     let method = "etcdserverpb.Maintenance/Alarm";
-    let answer: AlarmResponse = connection.call(method, &request).await.expect("alarm");
-    assert_ne!(answer.header.expect("header").revision, 0);
-    let alarms = answer.alarms.into_iter();
+    let response: AlarmResponse = connection.call(method, &request).await.expect("alarm");
+    assert_ne!(response.header.expect("header").revision, 0);
+    let alarms = response.alarms.into_iter();
     let mut alarms: Vec<_> = alarms.map(|alarm| (alarm.alarm, alarm.member_id)).collect();
     alarms.sort_unstable();
     alarms
@@ -151,7 +149,7 @@ async fn alarm(
 fn alarms_are_raised_listed_and_cleared(subject: Subject) {
     use AlarmAction::{Activate, Deactivate, Get};
     use AlarmType::{Corrupt, None as Any, Nospace};
-    /// An id that no member has: alarms are notes, not members.
+    /// Alarms are not validated against the membership.
     const NOBODY: u64 = 42;
     let Some(server) = Server::start(subject, &[]) else {
         return;
@@ -161,17 +159,17 @@ fn alarms_are_raised_listed_and_cleared(subject: Subject) {
         let this = status(&connection).await.leader;
         let (mine, other) = ((Nospace as i32, this), (Nospace as i32, NOBODY));
         let damage = (Corrupt as i32, NOBODY);
-        let turns: &[(AlarmAction, u64, AlarmType, &[Listed])] = &[
+        let steps: &[(AlarmAction, u64, AlarmType, &[Listed])] = &[
             (Get, 0, Any, &[]),
             (Deactivate, this, Nospace, &[]),
             (Activate, this, Nospace, &[mine]),
             (Activate, this, Nospace, &[mine]),
             (Activate, NOBODY, Nospace, &[other]),
             (Activate, NOBODY, Corrupt, &[damage]),
-            // No kind is nothing to raise or clear.
+            // Activating or deactivating type NONE is a no-op.
             (Activate, this, Any, &[]),
             (Deactivate, this, Any, &[]),
-            // A list goes by kind, whatever member it names.
+            // Get filters by type and ignores the member ID.
             (Get, 0, Any, &[other, mine, damage]),
             (Get, this, Any, &[other, mine, damage]),
             (Get, this, Nospace, &[other, mine]),
@@ -184,9 +182,9 @@ fn alarms_are_raised_listed_and_cleared(subject: Subject) {
             (Deactivate, NOBODY, Nospace, &[other]),
             (Get, 0, Any, &[]),
         ];
-        for (number, (action, member, kind, expected)) in turns.iter().enumerate() {
+        for (number, (action, member, kind, expected)) in steps.iter().enumerate() {
             let listed = alarm(&connection, *action, *member, *kind).await;
-            assert_eq!(listed, *expected, "turn {number}: {action:?} {kind:?}");
+            assert_eq!(listed, *expected, "step {number}: {action:?} {kind:?}");
         }
         put(&connection, "k", "the alarms are off").await;
     });
@@ -200,24 +198,24 @@ fn status_tells_versions_indexes_and_alarms(subject: Subject) {
     block_on(async {
         let connection = connect(&server).await;
         let revision = put(&connection, "k", "v").await;
-        let told = status(&connection).await;
-        let header = told.header.expect("header");
-        assert_eq!((told.leader, header.revision), (header.member_id, revision));
-        assert_eq!(told.raft_term, header.raft_term);
-        assert!(told.raft_applied_index <= told.raft_index, "{told:?}");
-        let version = (&told.version[..], &told.storage_version[..]);
+        let response = status(&connection).await;
+        let header = response.header.expect("header");
+        assert_eq!((response.leader, header.revision), (header.member_id, revision));
+        assert_eq!(response.raft_term, header.raft_term);
+        assert!(response.raft_applied_index <= response.raft_index, "{response:?}");
+        let version = (&response.version[..], &response.storage_version[..]);
         assert_eq!(version, ("3.7.1", "3.7.0"));
-        assert!(!told.is_learner);
-        assert_eq!(told.errors, Vec::<String>::new());
-        assert!(told.db_size > 0 && told.db_size_in_use > 0, "{told:?}");
-        assert!(told.db_size_in_use <= told.db_size, "{told:?}");
+        assert!(!response.is_learner);
+        assert_eq!(response.errors, Vec::<String>::new());
+        assert!(response.db_size > 0 && response.db_size_in_use > 0, "{response:?}");
+        assert!(response.db_size_in_use <= response.db_size, "{response:?}");
 
         let on = AlarmAction::Activate;
         alarm(&connection, on, header.member_id, AlarmType::Nospace).await;
         alarm(&connection, on, 42, AlarmType::Corrupt).await;
         let mut errors = status(&connection).await.errors;
         errors.sort();
-        // The library that prints them puts one blank or two between the fields, by build.
+        // Go's protobuf library prints one or two spaces between fields, depending on the build.
         let errors: Vec<_> = errors.iter().map(|e| e.replace("  ", " ")).collect();
         let mine = format!("memberID:{} alarm:NOSPACE", header.member_id);
         assert_eq!(errors, [mine, "memberID:42 alarm:CORRUPT".to_owned()]);
@@ -225,7 +223,7 @@ fn status_tells_versions_indexes_and_alarms(subject: Subject) {
 }
 
 fn the_quota_is_told_as_it_is_set(subject: Subject) {
-    for (flag, told) in [
+    for (flag, expected) in [
         ("0", 2_147_483_648),
         ("1000000", 1_000_000),
         ("9000000000", 9_000_000_000),
@@ -235,7 +233,7 @@ fn the_quota_is_told_as_it_is_set(subject: Subject) {
             return;
         };
         let status = block_on(async { status(&connect(&server).await).await });
-        assert_eq!(status.db_size_quota, told, "--quota-backend-bytes={flag}");
+        assert_eq!(status.db_size_quota, expected, "--quota-backend-bytes={flag}");
     }
 }
 
@@ -247,9 +245,9 @@ fn the_hash_follows_the_data(subject: Subject) {
         let connection = connect(&server).await;
         let hash = async || -> (u32, i64) {
             let method = "etcdserverpb.Maintenance/Hash";
-            let answer = connection.call(method, &HashRequest {}).await;
-            let answer: HashResponse = answer.expect("hash");
-            (answer.hash, answer.header.expect("header").revision)
+            let response = connection.call(method, &HashRequest {}).await;
+            let response: HashResponse = response.expect("hash");
+            (response.hash, response.header.expect("header").revision)
         };
         let revision = put(&connection, "k", "v").await;
         let first = hash().await;
@@ -266,7 +264,7 @@ fn the_hash_follows_the_data(subject: Subject) {
         assert_eq!(
             hash().await,
             second,
-            "defragmenting moves nothing that counts"
+            "defragmentation changed the hash"
         );
     });
 }
@@ -279,9 +277,9 @@ fn a_member_without_users_says_so(subject: Subject) {
         let connection = connect(&server).await;
         let revision = put(&connection, "k", "v").await;
         let method = "etcdserverpb.Auth/AuthStatus";
-        let answer = connection.call(method, &AuthStatusRequest {}).await;
-        let answer: AuthStatusResponse = answer.expect("auth status");
-        assert_eq!((answer.enabled, answer.auth_revision), (false, 1));
-        assert_eq!(answer.header.expect("header").revision, revision);
+        let response = connection.call(method, &AuthStatusRequest {}).await;
+        let response: AuthStatusResponse = response.expect("auth status");
+        assert_eq!((response.enabled, response.auth_revision), (false, 1));
+        assert_eq!(response.header.expect("header").revision, revision);
     });
 }

@@ -1,4 +1,4 @@
-//! Long lists in chunks.
+//! `KV.RangeStream`.
 
 use std::fs;
 
@@ -46,15 +46,15 @@ async fn chunk(stream: &mut Stream) -> Result<Option<RangeResponse>, Failure> {
     Ok(message.map(|message| message.range_response.expect("a chunk")))
 }
 
-/// All chunks of a list; what only the last may have is missing in the others.
+/// Checks the key order, and that only the last chunk has a header, `more` and `count`.
 async fn chunks(connection: &Connection, request: &RangeRequest) -> Result<Chunks, Failure> {
     let mut stream = begin(connection, RANGE_STREAM, request).await;
     let mut chunks = Chunks::default();
     while let Some(chunk) = chunk(&mut stream).await? {
-        assert!(chunks.last.is_none(), "a chunk behind the last one");
+        assert!(chunks.last.is_none(), "received a chunk after the final one");
         chunks.sizes.push(chunk.kvs.len());
         if chunk.header.is_none() {
-            assert_eq!((chunk.more, chunk.count), (false, 0), "not the last");
+            assert_eq!((chunk.more, chunk.count), (false, 0), "only the final chunk may set more and count");
         } else {
             chunks.last = Some(chunk.clone());
         }
@@ -76,7 +76,6 @@ struct Chunks {
 }
 
 impl Chunks {
-    /// `more`, `count` and revision of the header.
     fn end(&self) -> (bool, i64, i64) {
         let last = self.last.as_ref().expect("a last chunk");
         let header = last.header.as_ref().expect("header");
@@ -156,7 +155,7 @@ fn large_values_make_small_chunks(subject: Subject) {
     const VALUE_BYTES: usize = 16 << 10;
     block_on(async {
         let connection = connect(&server).await;
-        // Ten values are more than twice a request; five are not, and stay.
+        // Ten values exceed twice the request limit, so the chunk size halves. It then stays at five.
         fill(&connection, 24, VALUE_BYTES).await;
         let chunks = chunks(&connection, &all()).await.expect("chunks");
         assert_eq!(chunks.sizes, [10, 5, 5, 4]);
@@ -189,7 +188,7 @@ fn lists_that_cannot_be_streamed_are_refused(subject: Subject) {
         (sorted(SortTarget::Key, none), Ok(())),
         (sorted(SortTarget::Key, up), Ok(())),
         (sorted(SortTarget::Key, down), order()),
-        // Without an order the target says nothing.
+        // A sort target without an order is accepted.
         (sorted(SortTarget::Mod, none), Ok(())),
         (sorted(SortTarget::Mod, up), order()),
         (sorted(SortTarget::Value, down), order()),
@@ -221,20 +220,20 @@ fn lists_that_cannot_be_streamed_are_refused(subject: Subject) {
         let done = connection.call("etcdserverpb.KV/Compact", &compact).await;
         let _: CompactionResponse = done.expect("compact");
         for (request, expected) in cases {
-            let told = chunks(&connection, &request).await.map(drop);
-            assert_eq!(told, expected, "{request:?}");
+            let response = chunks(&connection, &request).await.map(drop);
+            assert_eq!(response, expected, "{request:?}");
         }
     });
 }
 
-/// Bytes that a server may send to a slow reader before they are read.
+/// HTTP/2 flow control window of a slow reader, in bytes.
 const SMALL_WINDOW: u32 = 65_535;
-/// One value of the lists that slow readers ask for: more than that.
+/// A single value exceeds the window.
 const LARGE_BYTES: usize = 128 << 10;
 
 async fn slow_reader(server: &Server) -> (Connection, Stream) {
     let reader = Connection::open_with_window(server.port(), SMALL_WINDOW).await;
-    let reader = reader.expect("connects");
+    let reader = reader.expect("the server accepts connections");
     let mut stream = begin(&reader, RANGE_STREAM, &all()).await;
     let first = chunk(&mut stream).await.expect("a chunk");
     assert_eq!(first.expect("a chunk").kvs.len(), 10);
@@ -252,7 +251,7 @@ fn a_list_stays_at_the_revision_where_it_began(subject: Subject) {
         let (_reader, mut stream) = slow_reader(&server).await;
         let mut keys = 10;
 
-        // What is left of the list changes under the eyes of its reader.
+        // Modify keys that have not been streamed yet.
         let delete = DeleteRangeRequest {
             key: "key-0020".into(),
             range_end: "key-0022".into(),
@@ -279,9 +278,9 @@ fn a_list_stays_at_the_revision_where_it_began(subject: Subject) {
     });
 }
 
-/// Memory of a process in bytes, without the files that it maps.
+/// Excludes mapped files.
 fn memory(server: &Server) -> usize {
-    let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).expect("it runs");
+    let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).expect("the process is running");
     let line = status
         .lines()
         .find_map(|line| line.strip_prefix("RssAnon:"));
@@ -291,10 +290,10 @@ fn memory(server: &Server) -> usize {
 
 const READERS: usize = 8;
 const READERS_KEYS: u32 = 160;
-/// A reader that does not read costs its windows and a few chunks (3.5 MB have been seen), never its list of 20 MiB.
+/// A stalled reader costs its windows and a few chunks (about 3.5 MB), never the whole 20 MiB response.
 const READERS_BYTES_MAX: usize = READERS * LARGE_BYTES * READERS_KEYS as usize / 2;
 
-/// Memory that a server takes while readers of the whole list wait, all of whom then get it.
+/// In bytes. Also checks that every reader eventually gets all keys.
 async fn cost_of_readers(server: &Server, method: &str) -> usize {
     let connection = connect(server).await;
     fill(&connection, READERS_KEYS, LARGE_BYTES).await;
@@ -302,15 +301,15 @@ async fn cost_of_readers(server: &Server, method: &str) -> usize {
     let mut readers = Vec::new();
     for _ in 0..READERS {
         let reader = Connection::open_with_window(server.port(), SMALL_WINDOW).await;
-        let reader = reader.expect("connects");
+        let reader = reader.expect("the server accepts connections");
         let stream = begin(&reader, method, &all()).await;
         readers.push((reader, stream));
     }
-    // The server has had time to send whatever it would.
+    // Give the server time to buffer as much as it will.
     for number in 0..500 {
         put(&connection, "other", format!("{number}")).await;
     }
-    let more = memory(server).saturating_sub(before);
+    let growth = memory(server).saturating_sub(before);
     for (_, stream) in &mut readers {
         let mut pairs = 0;
         if method == RANGE_STREAM {
@@ -323,13 +322,13 @@ async fn cost_of_readers(server: &Server, method: &str) -> usize {
         }
         assert_eq!(pairs, READERS_KEYS as usize);
     }
-    more
+    growth
 }
 
 #[test]
 fn readers_that_do_not_read_cost_bounded_memory() {
     for method in [RANGE_STREAM, RANGE] {
-        let server = Server::start(Subject::Kvorum, &[]).expect("ours is always there");
+        let server = Server::start(Subject::Kvorum, &[]).expect("Kvorum is built");
         let more = block_on(cost_of_readers(&server, method));
         assert!(
             more < READERS_BYTES_MAX,

@@ -1,4 +1,4 @@
-//! The end of a process that clients wait for.
+//! Shutdown while clients have open calls.
 
 use std::time::Duration;
 
@@ -19,10 +19,10 @@ use crate::{answer, begin, connect, grant, until};
 
 on_each_server!(clients_that_wait_hold_up_no_end);
 
-/// How long ours may take to end. Official etcd drains its connections and may take longer.
+/// Shutdown deadline for Kvorum. Official etcd drains connections and may take longer.
 const STOP_LIMIT: Duration = Duration::from_millis(1500);
 
-/// What the server says last on a stream.
+/// Returns the final status.
 async fn end(stream: &mut Stream) -> Result<(), Failure> {
     while stream.next_bytes().await?.is_some() {}
     Ok(())
@@ -52,7 +52,7 @@ fn clients_that_wait_hold_up_no_end(subject: Subject) {
         let won = connection.call(method, &candidate(1)).await;
         let _: CampaignResponse = won.expect("campaign");
 
-        // All that waits, each on a stream of its own.
+        // Open every kind of blocking call.
         let mut waiting = Vec::new();
         let stream = begin(&connection, "v3lockpb.Lock/Lock", &lock(2)).await;
         until(&connection, EventType::Put, "job/2").await;
@@ -88,32 +88,32 @@ fn clients_that_wait_hold_up_no_end(subject: Subject) {
             waiting.push(("keep alive", stream));
         }
 
-        let ending = tokio::task::spawn_blocking(move || (server.terminate(), server));
-        for (what, stream) in &mut waiting {
-            let told = end(stream).await;
+        let shutdown = tokio::task::spawn_blocking(move || (server.terminate(), server));
+        for (kind, stream) in &mut waiting {
+            let response = end(stream).await;
             if subject == Subject::Kvorum {
-                assert_stopped(what, &told);
+                assert_stopped(kind, &response);
             } else {
-                assert_ne!(told, Ok(()), "{what}");
+                assert_ne!(response, Ok(()), "{kind}");
             }
         }
-        let ((_, took), server) = ending.await.expect("the server ends");
+        let ((_, took), server) = shutdown.await.expect("the server ends");
         if subject == Subject::Kvorum {
             assert!(took < STOP_LIMIT, "took {took:?}");
             let errors = server.log();
             let errors = errors.iter().filter(|line| line.contains("\"error\""));
-            assert_eq!(errors.count(), 0, "a stop is no error");
+            assert_eq!(errors.count(), 0, "shutdown logged an error");
         }
     });
 }
 
-/// Either the server had the time to say why, or the connection is closed.
-fn assert_stopped(what: &str, told: &Result<(), Failure>) {
-    match told {
+/// Accepts either a "server stopped" status or a closed connection.
+fn assert_stopped(kind: &str, result: &Result<(), Failure>) {
+    match result {
         Err(Failure::Status { code: 14, message }) => {
-            assert_eq!(message, "etcdserver: server stopped", "{what}");
+            assert_eq!(message, "etcdserver: server stopped", "{kind}");
         }
-        Err(Failure::Transport(text)) => assert_ne!(text, "no answer in time", "{what}"),
-        other => panic!("{what}: {other:?}"),
+        Err(Failure::Transport(text)) => assert_ne!(text, "no answer in time", "{kind}"),
+        other => panic!("{kind}: {other:?}"),
     }
 }

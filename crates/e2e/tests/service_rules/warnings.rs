@@ -1,4 +1,4 @@
-//! What the log says of requests that took long.
+//! Log warnings about slow requests.
 
 use kvorum_e2e::grpc::block_on;
 use kvorum_e2e::on_each_server;
@@ -17,11 +17,10 @@ on_each_server!(
 const SLOW_CALL: &str = "request stats";
 const SLOW_APPLY: &str = "apply request took too long";
 
-/// The lines with this message that a put leaves. All of them are written by the time that a
-/// stopped server has ended.
+/// Returns the lines that contain `message`. Stops the server first, to flush the log.
 fn lines(subject: Subject, flags: &[&str], message: &str) -> Option<Vec<Value>> {
     let mut server = Server::start(subject, flags)?;
-    // What the start itself applies is slow too, under such a limit.
+    // Skip startup entries, which also exceed a tiny threshold.
     let from = server.log().len();
     block_on(async { put(&connect(&server).await, "key", "a secret").await });
     server.terminate();
@@ -54,7 +53,7 @@ fn a_slow_apply_leaves_a_line_about_itself(subject: Subject) {
     let Some(lines) = lines(subject, &flags, SLOW_APPLY) else {
         return;
     };
-    // The start applies entries of its own, some of them after it is ready.
+    // Some startup entries are applied after the server is ready.
     let line = lines.last().expect("a line");
     assert_eq!(line["level"], "warn");
     assert_eq!(line["msg"], SLOW_APPLY);
@@ -68,13 +67,13 @@ fn a_limit_of_zero_is_the_usual_one_for_calls_and_none_for_applies(subject: Subj
     let Some(slow_calls) = lines(subject, &calls, SLOW_CALL) else {
         return;
     };
-    // A put may take 300 ms on a busy machine, but then it says so.
+    // On a busy machine a put can really exceed the default of 300 ms.
     for line in slow_calls {
         let spent = line["time spent"].as_str().expect("a duration");
         let short = spent.ends_with("µs") || spent.ends_with("ns");
         assert!(!short, "{spent}");
     }
     let applies = lines(subject, &["--warning-apply-duration=0"], SLOW_APPLY);
-    let applies = applies.expect("the server is there");
+    let applies = applies.expect("the binary is installed");
     assert_eq!(applies.last().expect("a line")["expected-duration"], "0s");
 }

@@ -1,4 +1,4 @@
-//! Keys, values, names and paths that are no text: binary, Latin-1, GB18030.
+//! Keys, values, names and paths that are not UTF-8: binary, Latin-1, GB18030.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
@@ -134,8 +134,8 @@ fn watches_locks_and_mirrors_take_bytes(subject: Subject) {
     done(&endpoint, &[b"put", b"\xef\xbf\xbd", b"another"]);
     done(&endpoint, &[b"put", b"\xfd", b"\xfb"]);
     for watch in &watches {
-        let seen = watch.wait_for("\"key\":\"/Q==\"", 0, LIMIT);
-        assert!(seen.is_some(), "{:?}", watch.lines());
+        let observed = watch.wait_for("\"key\":\"/Q==\"", 0, LIMIT);
+        assert!(observed.is_some(), "{:?}", watch.lines());
         assert!(!text(watch.lines().concat().as_bytes()).contains("77+9"));
     }
 
@@ -143,11 +143,11 @@ fn watches_locks_and_mirrors_take_bytes(subject: Subject) {
     let words: &[&[u8]] = &[
         b"lock", b"l\xff", b"--", b"sh", b"-c", script, b"x", b"\xfe",
     ];
-    let shown = done(&endpoint, words);
+    let output = done(&endpoint, words);
     assert!(
-        shown.starts_with(b"\xfe|l\xff/"),
+        output.starts_with(b"\xfe|l\xff/"),
         "{}",
-        shown.escape_ascii()
+        output.escape_ascii()
     );
     let mut lines =
         Process::spawn_with_input(&mut etcdctl(&endpoint, &[b"elect", b"e\xff", b"leads\xfe"]));
@@ -167,7 +167,7 @@ fn watches_locks_and_mirrors_take_bytes(subject: Subject) {
     assert_eq!(copied, b"\xfa\n\xfb\n");
 }
 
-/// etcd's API has only text for names; changed silently they would be those of somebody else.
+/// The API requires UTF-8 names. A lossy conversion could refer to a different user or role.
 #[test]
 fn names_that_are_no_text_are_refused_by_value() {
     let Some(server) = Server::start(Subject::Official371, &[]) else {
@@ -232,7 +232,7 @@ fn paths_need_not_be_text() {
         return;
     };
     let trusted = folder.at(b"caf\xe9.pem");
-    std::fs::rename(folder.at("authority.pem"), &trusted).expect("another name");
+    std::fs::rename(folder.at("authority.pem"), &trusted).expect("the file is renamed");
     let mut save = etcdctl(&server.endpoint(), &[b"snapshot", b"save", b"caf\xe9.db"]);
     save.current_dir(&folder.0).env("ETCDCTL_CACERT", trusted);
     let saved = finish(&mut save, b"");

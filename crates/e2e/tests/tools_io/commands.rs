@@ -1,4 +1,4 @@
-//! Commands that the tools run: those of `lock` and `watch`.
+//! Child processes of `etcdctl lock` and `etcdctl watch`.
 
 use std::process::Command;
 
@@ -8,11 +8,11 @@ use kvorum_e2e::server::Server;
 
 use super::{LIMIT, done, etcdctl, text};
 
-/// Says when it begins, and what SIGTERM does to it.
+/// Prints one line at startup and another on SIGTERM.
 const PATIENT: &[u8] =
     b"trap 'echo asked to end; exit 0' TERM; echo begun; while :; do sleep 0.05; done";
 
-/// In `while read` loops the input is the list that the loop goes through.
+/// Otherwise they would swallow the input of a `while read` loop.
 #[test]
 fn commands_leave_the_input_of_the_tool_alone() {
     let Some(server) = Server::start(Subject::Kvorum, &[]) else {
@@ -40,7 +40,6 @@ fn commands_leave_the_input_of_the_tool_alone() {
     assert!(next.is_some(), "{:?}", session.lines());
 }
 
-/// Starts a command under a lock and takes the lease away.
 fn lose_lock(lose: impl FnOnce(&mut Server)) {
     let Some(mut server) = Server::start(Subject::Kvorum, &[]) else {
         return;
@@ -49,7 +48,7 @@ fn lose_lock(lose: impl FnOnce(&mut Server)) {
     let mut lock = Process::spawn(&mut etcdctl(&server.endpoint(), words));
     assert!(lock.wait_for("begun", 0, LIMIT).is_some());
     lose(&mut server);
-    let (status, _) = lock.wait_exit(LIMIT).expect("it ends");
+    let (status, _) = lock.wait_exit(LIMIT).expect("the process exits");
     let lines = lock.lines();
     assert_eq!(status.code(), Some(1), "{lines:?}");
     assert!(lines[1].contains("Error: the lock is lost"), "{lines:?}");

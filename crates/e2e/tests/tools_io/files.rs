@@ -1,4 +1,4 @@
-//! Output that cannot be written: readers that are gone, and files that may not grow.
+//! Write failures: closed pipes and file size limits.
 
 use std::io::pipe;
 use std::os::unix::process::ExitStatusExt as _;
@@ -13,7 +13,7 @@ use super::{Folder, LIMIT, command, done, etcdctl, finish, text};
 
 const SIGPIPE: i32 = 13;
 
-/// As in `etcdctl get k | head`: other tools are ended by SIGPIPE and say nothing.
+/// As in `etcdctl get k | head`, where Unix tools die silently from SIGPIPE.
 #[test]
 fn tools_end_quietly_when_their_reader_is_gone() {
     let Some(server) = Server::start(Subject::Kvorum, &[]) else {
@@ -31,18 +31,18 @@ fn tools_end_quietly_when_their_reader_is_gone() {
         &[b"completion", b"bash"],
         &[b"--help"],
     ];
-    let of_files: [&[&[u8]]; 2] = [&[b"version"], &[b"--help"]];
+    let etcdutl_calls: [&[&[u8]]; 2] = [&[b"version"], &[b"--help"]];
     let (ctl, utl) = (peers::etcdctl(), peers::etcdutl());
     let calls = calls.map(|words| command(&ctl, &endpoint, words));
     for mut command in calls
         .into_iter()
-        .chain(of_files.map(|words| command(&utl, "", words)))
+        .chain(etcdutl_calls.map(|words| command(&utl, "", words)))
     {
         let (reader, writer) = pipe().expect("a pipe");
         drop(reader);
         let running = command.stdout(writer).stderr(Stdio::piped()).spawn();
-        let ended = running.expect("it starts").wait_with_output();
-        let ended = ended.expect("it ends");
+        let ended = running.expect("the process starts").wait_with_output();
+        let ended = ended.expect("the process exits");
         assert_eq!(
             ended.status.signal(),
             Some(SIGPIPE),
@@ -55,17 +55,15 @@ fn tools_end_quietly_when_their_reader_is_gone() {
     }
 }
 
-/// The exit code counts even if nobody reads the error.
 #[test]
 fn an_error_that_nobody_reads_is_still_an_error() {
     let (reader, writer) = pipe().expect("a pipe");
     drop(reader);
     let mut get = etcdctl("127.0.0.1:1", &[b"get"]);
-    let status = get.stderr(writer).status().expect("it starts");
+    let status = get.stderr(writer).status().expect("the process starts");
     assert_eq!(status.code(), Some(128));
 }
 
-/// Runs a line of a shell in which files may have so many KiB.
 fn limited(folder: &Folder, endpoint: &str, kib: u32, tool: &Path, line: &str) -> Outcome {
     let script = format!("ulimit -f {kib}; exec {} {line}", tool.display());
     let mut shell = Command::new("bash");

@@ -1,5 +1,5 @@
-//! What goes into our command line tools and what comes out of them, byte by byte: arguments, files,
-//! pipes, limits, and the commands that they run.
+//! Byte-exact input and output of our command line tools: arguments, files, pipes, limits and child
+//! processes.
 
 mod bytes;
 mod commands;
@@ -17,10 +17,9 @@ use std::time::Duration;
 use kvorum_e2e::peers;
 use kvorum_e2e::server::new_folder;
 
-/// How long any answer may take.
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// A tool with arguments that are bytes. Nothing of the developer's environment reaches it.
+/// Clears the environment except for `PATH`.
 fn command(tool: &Path, endpoint: &str, words: &[&[u8]]) -> Command {
     let mut command = Command::new(tool);
     command
@@ -35,19 +34,18 @@ fn etcdctl(endpoint: &str, words: &[&[u8]]) -> Command {
     command(&peers::etcdctl(), endpoint, words)
 }
 
-/// Runs a command to its end, with this input.
 fn finish(command: &mut Command, input: &[u8]) -> Output {
     let pipes = command.stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut child = pipes.stderr(Stdio::piped()).spawn().expect("it starts");
+    let mut child = pipes.stderr(Stdio::piped()).spawn().expect("the process starts");
     let (mut stdin, input) = (child.stdin.take().expect("a pipe"), input.to_vec());
-    // A program that does not read its input may end before it has come.
+    // The program may exit without reading its input.
     let writer = thread::spawn(move || drop(stdin.write_all(&input)));
-    let output = child.wait_with_output().expect("it ends");
+    let output = child.wait_with_output().expect("the process exits");
     writer.join().expect("the writer does not panic");
     output
 }
 
-/// Runs our etcdctl, which must succeed. Returns what it writes.
+/// Returns stdout. Panics if the command fails.
 #[track_caller]
 fn done(endpoint: &str, words: &[&[u8]]) -> Vec<u8> {
     let output = finish(&mut etcdctl(endpoint, words), b"");
@@ -59,7 +57,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// A folder of a test, which goes with it.
+/// Removed on drop.
 struct Folder(PathBuf);
 
 impl Folder {
@@ -67,7 +65,6 @@ impl Folder {
         Self(new_folder())
     }
 
-    /// A path in it.
     fn at(&self, name: impl AsRef<[u8]>) -> PathBuf {
         self.0.join(OsStr::from_bytes(name.as_ref()))
     }

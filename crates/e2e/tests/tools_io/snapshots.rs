@@ -1,4 +1,4 @@
-//! Where `snapshot save` may go: pipes, links, terminals, and what the caller has opened.
+//! Destinations of `snapshot save`: pipes, symlinks and inherited file descriptors.
 
 use std::fs::{self, File};
 use std::io::Read as _;
@@ -23,7 +23,7 @@ fn save(server: &Server, folder: &Folder, name: &str) -> Output {
     finish(save.current_dir(&folder.0), b"")
 }
 
-/// Runs a line of a shell, where `$save` is the tool up to the name.
+/// `$save` expands to `etcdctl snapshot save`.
 fn shell(server: &Server, folder: &Folder, line: &str) -> Output {
     let save = format!("{} snapshot save", peers::etcdctl().display());
     let mut shell = Command::new("bash");
@@ -33,18 +33,18 @@ fn shell(server: &Server, folder: &Folder, line: &str) -> Output {
     finish(shell.current_dir(&folder.0).args(["-c", line]), b"")
 }
 
-/// Whether these bytes are a snapshot and nothing more.
+/// The hash check also catches extra bytes.
 #[track_caller]
 fn assert_whole(folder: &Folder, bytes: &[u8]) {
     let file = folder.at("checked");
-    fs::write(&file, bytes).expect("the disk takes it");
+    fs::write(&file, bytes).expect("the write succeeds");
     let data = folder.at("restored");
     let restore: [&[u8]; 3] = [b"snapshot", b"restore", b"checked"];
     let words = [&restore[..], &[b"--data-dir=restored"]].concat();
     let mut restore = command(&peers::etcdutl(), "", &words);
     let restored = finish(restore.current_dir(&folder.0), b"");
     assert!(restored.status.success(), "{restored:?}");
-    fs::remove_dir_all(data).expect("it was restored");
+    fs::remove_dir_all(data).expect("the restored directory exists");
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn a_pipe_gets_the_snapshot_and_stays() {
     }
     assert!(fs::metadata(&pipe).expect("the pipe").file_type().is_fifo());
 
-    // Nobody reads: it waits, and a signal ends it.
+    // Without a reader, etcdctl waits until it gets a signal.
     let mut saving = etcdctl(&server.endpoint(), &[b"snapshot", b"save", b"pipe"]);
     let mut saving = Process::spawn(saving.current_dir(&folder.0));
     let waits = saving.wait_for("waiting for a reader of the pipe", 0, LIMIT);
@@ -77,14 +77,14 @@ fn a_pipe_gets_the_snapshot_and_stays() {
     assert!(saving.wait_exit(LIMIT).is_some());
 }
 
-/// What stands on standard output is the snapshot alone, whatever it is called there.
+/// Status messages must not mix with the snapshot, whichever path names stdout.
 #[test]
 fn standard_output_and_descriptors_get_the_snapshot_alone() {
     let Some(server) = Server::start(Subject::Kvorum, &[]) else {
         return;
     };
     let folder = Folder::new();
-    // As in /dev, which a tool that is broken would damage.
+    // Mimic /dev, so that a bug cannot damage the real one.
     symlink("/proc/self/fd/1", folder.at("stdout")).expect("a link");
     symlink("/proc/self/fd", folder.at("fd")).expect("a link");
     for line in [
@@ -97,7 +97,7 @@ fn standard_output_and_descriptors_get_the_snapshot_alone() {
         let saved = shell(&server, &folder, line);
         assert!(saved.status.success(), "{line}: {}", text(&saved.stderr));
         let stdout = match line.contains("3> file") {
-            // The message has standard output for itself.
+            // Here stdout is free for the status message.
             true => {
                 let start = b"Snapshot saved at fd/3\n";
                 assert!(saved.stdout.starts_with(start), "{line}");
@@ -107,15 +107,15 @@ fn standard_output_and_descriptors_get_the_snapshot_alone() {
         };
         assert_whole(&folder, &stdout);
     }
-    // What the file holds already stays, and what follows comes behind.
+    // Existing content is kept, and later output is appended.
     let line = "(echo before; $save stdout; echo behind) > file 2>/dev/null; cat file";
     let around = shell(&server, &folder, line).stdout;
     let inner = around.strip_prefix(b"before\n");
     let inner = inner.and_then(|rest| rest.strip_suffix(b"behind\n"));
-    assert_whole(&folder, inner.expect("all three"));
+    assert_whole(&folder, inner.expect("the surrounding output is kept"));
     let line = "echo before > file; $save fd/3 3>> file >/dev/null; cat file";
     let appended = shell(&server, &folder, line).stdout;
-    assert_whole(&folder, appended.strip_prefix(b"before\n").expect("both"));
+    assert_whole(&folder, appended.strip_prefix(b"before\n").expect("the existing content is kept"));
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn links_stay_and_the_file_behind_them_changes() {
         return;
     };
     let folder = Folder::new();
-    fs::create_dir(folder.at("disk")).expect("a folder");
+    fs::create_dir(folder.at("disk")).expect("a directory");
     fs::write(folder.at("disk/old"), "old").expect("a file");
     symlink("disk/old", folder.at("link")).expect("a link");
     symlink("disk/new", folder.at("dangling")).expect("a link");
@@ -141,7 +141,7 @@ fn links_stay_and_the_file_behind_them_changes() {
         assert_whole(&folder, &fs::read(&target).expect("the target"));
         fs::remove_file(target).expect("the target");
     }
-    assert_eq!(fs::read_dir(folder.at("disk")).expect("it").count(), 0);
+    assert_eq!(fs::read_dir(folder.at("disk")).expect("the directory exists").count(), 0);
     symlink("round", folder.at("round")).expect("a link");
     for (name, reason) in [("round", "symbolic links"), ("disk", "is a directory")] {
         let saved = save(&server, &folder, name);
@@ -150,7 +150,7 @@ fn links_stay_and_the_file_behind_them_changes() {
     }
 }
 
-/// A database may lie on another disk, behind a link: that link must survive too.
+/// Operators symlink the database to put it on another disk.
 #[test]
 fn a_linked_database_is_changed_where_it_lies() {
     let Some(mut server) = Server::start(Subject::Official371, &[]) else {
@@ -172,7 +172,7 @@ fn a_linked_database_is_changed_where_it_lies() {
     for words in calls {
         let mut before = Vec::new();
         let mut open = File::open(&real).expect("the database");
-        open.read_to_end(&mut before).expect("readable");
+        open.read_to_end(&mut before).expect("a readable database");
         let changed = finish(&mut command(&peers::etcdutl(), "", words), b"");
         assert!(changed.status.success(), "{changed:?}");
         assert!(database.is_symlink(), "{words:?}");

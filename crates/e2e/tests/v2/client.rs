@@ -17,17 +17,17 @@ pub(crate) const LIMIT: Duration = Duration::from_secs(300);
 
 pub(crate) fn start(subject: Subject) -> Option<(Server, Client)> {
     let server = Server::start(subject, &["--enable-v2", "--bcrypt-cost=4"])?;
-    // etcd spends an index on the cluster version.
+    // In etcd, setting the cluster version consumes a v2 index.
     assert!(subject == Subject::Kvorum || server.logs("enabled capabilities", LIMIT));
     let client = Client::new(server.port());
     Some((server, client))
 }
 
 pub(crate) fn ours() -> (Server, Client) {
-    start(Subject::Kvorum).expect("our server")
+    start(Subject::Kvorum).expect("Kvorum is built")
 }
 
-/// Runs a v3 command that must succeed.
+/// Panics if the command fails.
 pub(crate) fn v3(server: &Server, line: &str) {
     let mut command = Command::new(etcdctl());
     command.env_clear().args([
@@ -99,7 +99,7 @@ impl Client {
         serde_json::from_str(&body).unwrap_or_default()
     }
 
-    /// Returns the status, the index and the exact body, without the digits of times.
+    /// Returns the status, index and exact body, without TTL and expiration values.
     pub(crate) fn transcript(self, request: &str) -> String {
         let mut response = self.send(request);
         let body = response.line();
@@ -123,7 +123,7 @@ pub(crate) struct Response {
 }
 
 impl Response {
-    /// Empty at the end.
+    /// Returns an empty string at the end of the body.
     pub(crate) fn line(&mut self) -> String {
         let mut line = String::new();
         self.reader.read_line(&mut line).expect("a line");

@@ -1,4 +1,4 @@
-//! Several members.
+//! The v2 API in multi-member clusters.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,8 +22,8 @@ struct Call {
 }
 
 /// `newest` is the highest index that any client has seen.
-fn random_call(client: Client, dice: &mut Dice, newest: &AtomicU64) -> Option<Call> {
-    let (method, condition) = dice.pick(&[
+fn random_call(client: Client, rng: &mut Dice, newest: &AtomicU64) -> Option<Call> {
+    let (method, condition) = rng.pick(&[
         ("PUT", ""),
         ("PUT", "prevExist=false"),
         ("PUT", "prevValue=1"),
@@ -31,14 +31,14 @@ fn random_call(client: Client, dice: &mut Dice, newest: &AtomicU64) -> Option<Ca
         ("DELETE", "prevValue=1"),
         ("GET", "quorum=true"),
     ]);
-    let (key, value) = (dice.pick(&["/a", "/b"]), dice.pick(&["1", "2"]));
+    let (key, value) = (rng.pick(&["/a", "/b"]), rng.pick(&["1", "2"]));
     let before = newest.load(Ordering::SeqCst);
     let mut response = client.send(&format!("{method} /v2/keys{key}?{condition}&value={value}"));
     let (status, index) = (
         response.status,
         response.headers["x-etcd-index"].parse().expect("an index"),
     );
-    // An election leaves the outcome open.
+    // After an election, the outcome is unknown.
     (status != 500).then(|| {
         let call = Call {
             method,
@@ -64,7 +64,7 @@ impl Call {
         self.index - u64::from(self.has_written())
     }
 
-    /// Checks the call against a model of the rules, given the node that it must have seen.
+    /// `node` is the state that the call must have observed.
     fn check(&self, node: &Value) {
         let expected = match (self.method, self.condition) {
             ("PUT", "" | "prevExist=false") if node.is_null() => 201,
@@ -95,9 +95,9 @@ fn concurrent_v2_writes_on_two_members_are_linearizable() {
     let Some(mut cluster) = Cluster::prepare(&[Kvorum, Kvorum, Official371], &[]) else {
         return;
     };
-    let clients = [0, 1].map(|place| {
-        cluster.add_flags(place, &["--enable-v2"]);
-        Client::new(cluster.client_port(place))
+    let clients = [0, 1].map(|member| {
+        cluster.add_flags(member, &["--enable-v2"]);
+        Client::new(cluster.client_port(member))
     });
     cluster.launch_all();
     cluster.have_lead(0);
@@ -106,10 +106,10 @@ fn concurrent_v2_writes_on_two_members_are_linearizable() {
     let newest = &AtomicU64::new(0);
     let calls: Vec<Call> = std::thread::scope(|scope| {
         let threads = [0, 1, 2, 3].map(|seed| {
-            let (client, mut dice) = (clients[seed % 2], Dice::new(seed as u64));
+            let (client, mut rng) = (clients[seed % 2], Dice::new(seed as u64));
             scope.spawn(move || {
                 (0..150)
-                    .filter_map(|_| random_call(client, &mut dice, newest))
+                    .filter_map(|_| random_call(client, &mut rng, newest))
                     .collect::<Vec<_>>()
             })
         });
@@ -157,7 +157,7 @@ fn concurrent_v2_writes_on_two_members_are_linearizable() {
         clients[1].expect(200, "GET /v2/stats/self")["recvAppendRequestCnt"].as_u64() > Some(0)
     );
 
-    // An official leader expires nothing.
+    // Keys must also expire under an official leader, which does not expire them itself.
     cluster.have_lead(2);
     cluster.wait("a write", || {
         (clients[0].send("PUT /v2/keys/t ttl=0").status < 300).then_some(())
@@ -175,10 +175,10 @@ fn three_members_find_each_other_through_a_v2_service() {
         return;
     };
     let url = format!("{}/v2/keys/_etcd/registry/token", service.endpoint());
-    for place in 0..4 {
-        cluster.replace_flags(place, &["--discovery", &url]);
+    for member in 0..4 {
+        cluster.replace_flags(member, &["--discovery", &url]);
     }
-    // The service accepts absolute URLs, so it can play the proxy in front of a closed port.
+    // The service accepts absolute URLs, so it can act as the proxy for a closed port.
     let closed = format!(
         "http://127.0.0.1:{}/v2/keys/_etcd/registry/token",
         free_port()
@@ -199,7 +199,7 @@ fn three_members_find_each_other_through_a_v2_service() {
         201,
         "PUT /v2/keys/_etcd/registry/token/_config/size value=3",
     );
-    // Only the registration of the old release is needed: it must compute the same id as its successor.
+    // The old release only registers, to show that Kvorum computes the same member ID.
     cluster.launch(2);
     registry
         .send("GET /v2/keys/_etcd/registry/token?wait=true&recursive=true&waitIndex=5")
@@ -207,8 +207,8 @@ fn three_members_find_each_other_through_a_v2_service() {
     cluster.kill(2);
     cluster.wipe(2);
     cluster.replace_binary(2, Kvorum).unwrap();
-    (0..3).for_each(|place| cluster.launch(place));
-    (0..3).for_each(|place| cluster.wait_ready(place));
+    (0..3).for_each(|member| cluster.launch(member));
+    (0..3).for_each(|member| cluster.wait_ready(member));
     let id = cluster.id(2);
     registry.expect(200, &format!("GET /v2/keys/_etcd/registry/token/{id}"));
     cluster.launch(3);

@@ -19,15 +19,15 @@ pub(crate) fn compare(
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
-pub(crate) fn random_request(dice: &mut Dice) -> String {
-    let method = dice.pick(&["PUT", "PUT", "PUT", "POST", "DELETE", "DELETE", "GET"]);
-    let depth = dice.pick(&[0, 1, 1, 1, 2, 2, 2, 3]);
+pub(crate) fn random_request(rng: &mut Dice) -> String {
+    let method = rng.pick(&["PUT", "PUT", "PUT", "POST", "DELETE", "DELETE", "GET"]);
+    let depth = rng.pick(&[0, 1, 1, 1, 2, 2, 2, 3]);
     let path: String = (0..depth)
-        .map(|_| dice.pick(&["/a", "/a-b", "/_h"]))
+        .map(|_| rng.pick(&["/a", "/a-b", "/_h"]))
         .collect();
     let options = "value=1 value=2 dir=true recursive=true recursive=1 prevExist=true prevExist=false \
                    prevValue=1 prevIndex=9 ttl=9000 refresh=true&ttl=8000 noValueOnSuccess=true quorum=true";
-    let options: Vec<_> = options.split(' ').filter(|_| dice.once_in(6)).collect();
+    let options: Vec<_> = options.split(' ').filter(|_| rng.once_in(6)).collect();
     format!("{method} /v2/keys{path}?sorted=true&{}", options.join("&"))
 }
 
@@ -46,11 +46,11 @@ fn random_v2_requests_get_the_answers_of_etcd() {
         return;
     };
     let (mut server, client) = ours();
-    let mut dice = Dice::new(1);
+    let mut rng = Dice::new(1);
     compare(
         client,
         official,
-        (0..2000).map(|_| random_request(&mut dice)),
+        (0..2000).map(|_| random_request(&mut rng)),
     );
     // Overflows the history.
     compare(client, official, vec!["PUT /v2/keys/n"; 1000]);

@@ -1,4 +1,4 @@
-//! v2 data that comes from etcd 3.4 and 3.5, and goes back.
+//! Importing v2 data from etcd 3.4 and 3.5, and exporting it again.
 
 use std::process::Command;
 
@@ -12,7 +12,7 @@ use kvorum_e2e::server::Server;
 use crate::client::{Client, LIMIT};
 use crate::comparison::random_request;
 
-/// The nodes and an old event, without the current index, which each start of a member raises.
+/// Reads the nodes and an old event. Omits the current index, which every restart increases.
 fn contents(client: Client) -> [String; 3] {
     [
         "?recursive=true&sorted=true&quorum=true",
@@ -29,15 +29,15 @@ fn contents(client: Client) -> [String; 3] {
     })
 }
 
-fn write_randomly(client: Client, dice: &mut Dice) {
+fn write_randomly(client: Client, rng: &mut Dice) {
     client.send("PUT /v2/keys/first");
     for _ in 0..100 {
-        client.send(&random_request(dice));
+        client.send(&random_request(rng));
     }
 }
 
 fn successor(old: &Server, subject: Subject, flags: &[&str]) -> Server {
-    let mut new = Server::prepare(subject, flags).expect("it ran before");
+    let mut new = Server::prepare(subject, flags).expect("the release is installed");
     folder::copy(&old.data_directory(), &new.data_directory());
     new.launch();
     new
@@ -48,7 +48,7 @@ fn round_trip(subject: Subject, version: &str, snapshot_count: &str) {
     let Some(mut server) = Server::start(subject, &flags) else {
         return;
     };
-    let mut dice = Dice::new(2);
+    let mut rng = Dice::new(2);
     let client = Client::new(server.port());
     client.expect(201, "PUT /v2/keys/expired ttl=0");
     server.wait("the expiry", || {
@@ -56,7 +56,7 @@ fn round_trip(subject: Subject, version: &str, snapshot_count: &str) {
     });
     for next in [Subject::Kvorum, subject, Subject::Kvorum] {
         let client = Client::new(server.port());
-        write_randomly(client, &mut dice);
+        write_randomly(client, &mut rng);
         let expected = contents(client);
         assert!(expected[0].contains("/first"));
         server.terminate();
@@ -90,7 +90,7 @@ fn v2_writes_during_a_rolling_upgrade_are_kept() {
     let Some(mut cluster) = Cluster::start(&[Subject::Official351; 3], &["--enable-v2"]) else {
         return;
     };
-    let clients = [0, 1, 2].map(|place| Client::new(cluster.client_port(place)));
+    let clients = [0, 1, 2].map(|member| Client::new(cluster.client_port(member)));
     cluster.wait("the cluster version", || {
         clients
             .iter()
@@ -102,15 +102,15 @@ fn v2_writes_during_a_rolling_upgrade_are_kept() {
             Some(contents(client)).filter(|found| !found[0].is_empty())
         })
     };
-    let (mut dice, mut expected) = (Dice::new(3), Default::default());
-    for place in 0..3 {
+    let (mut rng, mut expected) = (Dice::new(3), Default::default());
+    for member in 0..3 {
         cluster.leader();
-        write_randomly(clients[2], &mut dice);
+        write_randomly(clients[2], &mut rng);
         expected = read(&cluster, clients[2]);
-        cluster.terminate(place);
-        cluster.replace_binary(place, Subject::Kvorum).unwrap();
-        cluster.restart(place);
-        if place == 0 {
+        cluster.terminate(member);
+        cluster.replace_binary(member, Subject::Kvorum).unwrap();
+        cluster.restart(member);
+        if member == 0 {
             clients[0].expect(500, "GET /v2/keys");
         }
     }

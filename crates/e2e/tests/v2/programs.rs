@@ -1,4 +1,4 @@
-//! Other people's v2 clients.
+//! Third-party v2 clients.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! What people build with the v2 API.
+//! Typical uses of the v2 API.
 
 use kvorum_e2e::http;
 use kvorum_e2e::peers::Subject;

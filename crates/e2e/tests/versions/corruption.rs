@@ -1,4 +1,4 @@
-//! etcd's three corruption checks find a value that was changed behind a member's back.
+//! etcd's three corruption checks detect a value that was modified on disk.
 
 use kvorum_e2e::cluster::Cluster;
 use kvorum_e2e::on_each_server;

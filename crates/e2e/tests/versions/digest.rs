@@ -26,7 +26,7 @@ fn with_dormant_damage(third: Subject) -> Option<Cluster> {
     Some(cluster)
 }
 
-/// The applied index of member 1, after everything that is committed.
+/// Reads it from member 1, after a linearizable read has made that member catch up.
 fn applied(cluster: &Cluster) -> u64 {
     cluster.must_on(1, &["get", "k"]);
     cluster.wait("status", || cluster.standing(1)).applied
@@ -82,7 +82,7 @@ fn diverged_member_names_the_entry_and_stops_serving() {
     assert_refused(&cluster, 0, &["put", "k", "v"], "this member has diverged");
     assert_eq!(page(&cluster, 0, "/readyz/data_corruption").status, 503);
     assert_eq!(page(&cluster, 1, "/readyz/data_corruption").status, 200);
-    // A client that knows all members gets past the diverged one.
+    // A client with all endpoints fails over from the diverged member.
     for _ in 0..6 {
         assert!(cluster.must(&["get", "k"]).contains(GENUINE));
     }
@@ -103,7 +103,7 @@ fn digests_are_served_only_for_the_same_scheme_and_unless_switched_off() {
     let port = cluster.peer_port(0);
     let status = |query: &str| {
         http::get(port, &format!("/kvorum/digest?{query}"))
-            .expect("a page")
+            .expect("an HTTP response")
             .status
     };
     let everything = format!("scheme=1&from=0&to={}", u64::MAX);

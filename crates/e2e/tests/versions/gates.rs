@@ -34,7 +34,7 @@ fn peers_are_dialed_from_the_advertised_address(subject: Subject) {
     let url = format!("http://{advertised}:{}", cluster.peer_port(0));
     let list = format!(
         "n0={url},peer=http://{}",
-        peer.local_addr().expect("it is bound")
+        peer.local_addr().expect("a local address")
     );
     cluster.replace_flags(
         0,
@@ -50,11 +50,11 @@ fn peers_are_dialed_from_the_advertised_address(subject: Subject) {
     assert_eq!(source.ip().to_string(), advertised);
 }
 
-/// Not run on official servers, which skip a status that is over before it is sent.
+/// Not run on official servers, which may skip a short-lived status.
 #[test]
 fn health_watchers_see_a_defragmentation() -> Result<(), Failure> {
     let flags = ["--feature-gates=StopGRPCServiceOnDefrag=true"];
-    let server = Server::start(Subject::Kvorum, &flags).expect("ours is always there");
+    let server = Server::start(Subject::Kvorum, &flags).expect("Kvorum is built");
     block_on(async {
         let connection = Connection::open(server.port()).await?;
         let mut watch = connection

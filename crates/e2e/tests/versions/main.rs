@@ -17,29 +17,29 @@ use serde_json::Value;
 /// How long a log line or a command may take.
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// The value that [`tamper`] replaces.
+/// The value that the corruption tests modify.
 const GENUINE: &str = "genuine-value";
 
-/// Converts the directory of a stopped member of ours for an official release.
-fn migrate(cluster: &Cluster, place: usize, version: &str) {
+/// The member must be a stopped Kvorum member.
+fn migrate(cluster: &Cluster, member: usize, version: &str) {
     let mut command = Command::new(peers::etcdutl());
     command.args(["migrate", "--to-etcd", version, "--data-dir"]);
-    let outcome = run(command.arg(cluster.data_directory(place)), "", LIMIT);
+    let outcome = run(command.arg(cluster.data_directory(member)), "", LIMIT);
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
 }
 
-/// Stops a member and changes the value [`GENUINE`] in its data. Our own files have checksums, so the change is made in a
-/// database file, which a member of ours takes over at its next start.
-fn tamper(cluster: &mut Cluster, place: usize) {
+/// Corrupts [`GENUINE`] on disk. Our own files have checksums, so this edits an etcd database file, which
+/// Kvorum takes over at its next start.
+fn tamper(cluster: &mut Cluster, member: usize) {
     // The member's log must say that the value is committed, and the commit index is written with later entries.
     for _ in 0..2 {
-        cluster.must_on(place, &["put", "later", "v"]);
+        cluster.must_on(member, &["put", "later", "v"]);
     }
     cluster.same_hash();
-    cluster.terminate(place);
-    let path = cluster.data_directory(place).join("member/snap/db");
+    cluster.terminate(member);
+    let path = cluster.data_directory(member).join("member/snap/db");
     if !path.exists() {
-        migrate(cluster, place, "3.7");
+        migrate(cluster, member, "3.7");
     }
     let mut file = fs::read(&path).expect("a database");
     let is_value = |at: &usize| file[*at..].starts_with(GENUINE.as_bytes());
@@ -67,40 +67,39 @@ fn wait_for_alarms(cluster: &Cluster) -> Vec<String> {
     })
 }
 
-/// Runs a command until it succeeds: on a busy machine its answer may be lost.
-fn retry(cluster: &Cluster, place: usize, arguments: &[&str]) {
+/// On a busy machine, the response may be lost.
+fn retry(cluster: &Cluster, member: usize, arguments: &[&str]) {
     cluster.wait(&arguments.join(" "), || {
-        (cluster.etcdctl_on(place, arguments).code == Some(0)).then_some(())
+        (cluster.etcdctl_on(member, arguments).code == Some(0)).then_some(())
     });
 }
 
-/// Waits until a member refuses a command with this text.
-fn assert_refused(cluster: &Cluster, place: usize, arguments: &[&str], text: &str) {
+/// Retries until the error contains `text`. The command must never succeed.
+fn assert_refused(cluster: &Cluster, member: usize, arguments: &[&str], text: &str) {
     cluster.wait(text, || {
-        let outcome = cluster.etcdctl_on(place, arguments);
+        let outcome = cluster.etcdctl_on(member, arguments);
         assert_ne!(outcome.code, Some(0), "{arguments:?}");
         outcome.stderr.contains(text).then_some(())
     });
 }
 
-fn page(cluster: &Cluster, place: usize, path: &str) -> http::Page {
-    http::get(cluster.client_port(place), path).expect("a page")
+fn page(cluster: &Cluster, member: usize, path: &str) -> http::Page {
+    http::get(cluster.client_port(member), path).expect("an HTTP response")
 }
 
-fn metric(cluster: &Cluster, place: usize, name: &str) -> u64 {
-    let samples = http::samples(&page(cluster, place, "/metrics").body);
+fn metric(cluster: &Cluster, member: usize, name: &str) -> u64 {
+    let samples = http::samples(&page(cluster, member, "/metrics").body);
     samples.get(name).map_or(0, |value| *value as u64)
 }
 
 /// Whether any process of a member has logged this text.
-fn has_logged(cluster: &Cluster, place: usize, text: &str) -> bool {
-    cluster.log(place).iter().any(|line| line.contains(text))
+fn has_logged(cluster: &Cluster, member: usize, text: &str) -> bool {
+    cluster.log(member).iter().any(|line| line.contains(text))
 }
 
-/// Keeps a member in the lead until it has logged this text.
-fn lead_until(cluster: &Cluster, place: usize, text: &str) {
+fn lead_until(cluster: &Cluster, member: usize, text: &str) {
     cluster.wait(text, || {
-        cluster.have_lead(place);
-        has_logged(cluster, place, text).then_some(())
+        cluster.have_lead(member);
+        has_logged(cluster, member, text).then_some(())
     });
 }

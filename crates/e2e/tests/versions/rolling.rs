@@ -8,10 +8,10 @@ use kvorum_e2e::recorder::{Load, violations};
 
 use crate::{LIMIT, alarms, has_logged, lead_until, migrate, page, retry};
 
-/// The average that the load aims for. A busy machine may not reach it.
+/// Target rate. A busy machine may not reach it.
 const WRITES_PER_SECOND: u64 = 500;
 
-/// Entries between two cuts of the log in memory.
+/// Entries between two truncations of the in-memory raft log.
 const SNAPSHOT_COUNT: u64 = 300;
 
 /// Entries that a leader keeps for slow followers. 3.5.1 has no flag for it.
@@ -34,7 +34,7 @@ impl Rollout {
             &[subject; 3],
             &[&format!("--snapshot-count={SNAPSHOT_COUNT}")],
         )?;
-        let addresses: Vec<_> = (0..3).map(|place| cluster.client_address(place)).collect();
+        let addresses: Vec<_> = (0..3).map(|member| cluster.client_address(member)).collect();
         let load = Load::start_at_rate(&addresses, 1, WRITES_PER_SECOND);
         let rollout = Self {
             cluster,
@@ -48,7 +48,7 @@ impl Rollout {
 
     fn wait_for_writes(&self, count: u64) {
         let start = self.load.acknowledged();
-        // In steps, so that the time limit is one on progress.
+        // Wait in steps, so that the timeout applies to progress rather than total time.
         for goal in (start..=start + count).step_by(WRITES_PER_STEP as usize) {
             let is_reached = || (self.load.acknowledged() >= goal).then_some(());
             self.cluster.wait("writes", is_reached);
@@ -57,49 +57,49 @@ impl Rollout {
 
     fn wait_for_version(&self, version: &str) {
         let field = format!(r#""etcdcluster":"{version}.0""#);
-        let has_it = |place| page(&self.cluster, place, "/version").body.contains(&field);
+        let has_it = |member| page(&self.cluster, member, "/version").body.contains(&field);
         self.cluster
             .wait(&field, || (0..3).all(has_it).then_some(()));
     }
 
     /// Stops a member, converts its directory for a release if one is given, and chooses the binary of its next start.
-    fn stop(&mut self, place: usize, convert_for: Option<&str>, next: Subject) {
-        self.cluster.terminate(place);
+    fn stop(&mut self, member: usize, convert_for: Option<&str>, next: Subject) {
+        self.cluster.terminate(member);
         if let Some(version) = convert_for {
-            migrate(&self.cluster, place, version);
+            migrate(&self.cluster, member, version);
         }
-        let replaced = self.cluster.replace_binary(place, next);
+        let replaced = self.cluster.replace_binary(member, next);
         replaced.expect("the cluster was started with these releases");
         let list = self.cluster.list();
         self.cluster
-            .replace_flags(place, &["--initial-cluster", &list]);
+            .replace_flags(member, &["--initial-cluster", &list]);
         if next != Official351 {
             let flag = format!("--snapshot-catchup-entries={CATCH_UP_ENTRIES}");
-            self.cluster.add_flags(place, &[&flag]);
+            self.cluster.add_flags(member, &[&flag]);
         }
     }
 
-    fn replace(&mut self, place: usize, convert_for: Option<&str>, next: Subject) {
-        self.stop(place, convert_for, next);
-        self.cluster.restart(place);
+    fn replace(&mut self, member: usize, convert_for: Option<&str>, next: Subject) {
+        self.stop(member, convert_for, next);
+        self.cluster.restart(member);
         self.wait_for_writes(WRITES_PER_STEP);
     }
 
     /// Starts a stopped member so late that it needs a snapshot.
-    fn start_behind(&mut self, place: usize, kept_entries: u64) {
-        // An official leader keeps its whole log for 30 s after it has sent a snapshot to anybody.
+    fn start_behind(&mut self, member: usize, kept_entries: u64) {
+        // An official leader keeps its whole log for 30 s after sending any snapshot.
         for _ in 0..30 {
             self.wait_for_writes(kept_entries + 2 * SNAPSHOT_COUNT);
-            let earlier = self.cluster.log(place).len();
-            self.cluster.restart(place);
+            let earlier = self.cluster.log(member).len();
+            self.cluster.restart(member);
             self.wait_for_writes(WRITES_PER_STEP);
-            let log = self.cluster.log(place).split_off(earlier).concat();
+            let log = self.cluster.log(member).split_off(earlier).concat();
             if log.contains("received and saved database snapshot") {
                 return;
             }
-            self.cluster.terminate(place);
+            self.cluster.terminate(member);
         }
-        panic!("member {place} never needed a snapshot");
+        panic!("member {member} never needed a snapshot");
     }
 
     fn downgrade(&self) {
@@ -131,7 +131,7 @@ impl Rollout {
         assert!(found.is_empty(), "{}", found.join("\n"));
         cluster.same_hash();
         assert!(alarms(&cluster).is_empty());
-        assert!(!(0..3).any(|place| has_logged(&cluster, place, r#""digests":"#)));
+        assert!(!(0..3).any(|member| has_logged(&cluster, member, r#""digests":"#)));
     }
 }
 
@@ -143,7 +143,8 @@ fn cluster_rolls_from_3_5_to_ours_to_3_7_and_back_under_load() {
     rollout.stop(0, None, Kvorum);
     rollout.start_behind(0, CATCH_UP_ENTRIES_3_5);
     rollout.replace(1, None, Kvorum);
-    // The way back is open while an old member is left. 3.5 publishes itself with a v2 request, which ours has to apply.
+    // Rollback is possible while an old member remains. 3.5 publishes itself with a v2 request, which Kvorum
+    // must apply.
     rollout.cluster.have_lead(0);
     rollout.replace(1, Some("3.5"), Official351);
     rollout.replace(2, None, Kvorum);
@@ -168,13 +169,13 @@ fn cluster_of_3_6_is_upgraded_and_downgraded_under_load() {
     };
     rollout.replace(0, None, Kvorum);
     rollout.replace(0, Some("3.6"), Official3614);
-    for place in 0..3 {
+    for member in 0..3 {
         rollout.wait_for_version("3.6");
-        rollout.replace(place, None, Kvorum);
+        rollout.replace(member, None, Kvorum);
     }
     rollout.wait_for_version("3.7");
 
-    // A member that was stopped during a downgrade may come back as it was.
+    // A member that was stopped during a downgrade may restart with the same binary.
     rollout.downgrade();
     rollout.replace(0, None, Kvorum);
     retry(&rollout.cluster, 0, &["downgrade", "cancel"]);
@@ -186,17 +187,17 @@ fn cluster_of_3_6_is_upgraded_and_downgraded_under_load() {
         2,
         "remotes server has mismatching etcd version",
     );
-    for place in 0..3 {
+    for member in 0..3 {
         let cluster = &rollout.cluster;
-        assert!(cluster.logs(place, "The server is ready to downgrade", LIMIT));
+        assert!(cluster.logs(member, "The server is ready to downgrade", LIMIT));
         assert!(
-            page(cluster, place, "/version")
+            page(cluster, member, "/version")
                 .body
                 .contains(r#""storage":"3.6.0""#)
         );
-        rollout.replace(place, None, Official3614);
+        rollout.replace(member, None, Official3614);
     }
-    let has_ended = |place| has_logged(&rollout.cluster, place, "the cluster has been downgraded");
+    let has_ended = |member| has_logged(&rollout.cluster, member, "the cluster has been downgraded");
     rollout.cluster.wait("end of the downgrade", || {
         (0..3).any(has_ended).then_some(())
     });

@@ -31,9 +31,9 @@ fn gzip_metrics_count_network_bytes(subject: Subject) {
     };
     let scrape = || {
         let request = b"GET /metrics HTTP/1.0\r\nAccept-Encoding: gzip\r\n\r\n";
-        let answer = exchange(server.port(), request).expect("an answer");
-        let end = answer.windows(4).position(|part| part == b"\r\n\r\n");
-        let (head, body) = answer.split_at(end.expect("a header") + 4);
+        let response = exchange(server.port(), request).expect("a response");
+        let end = response.windows(4).position(|part| part == b"\r\n\r\n");
+        let (head, body) = response.split_at(end.expect("a header") + 4);
         let head = String::from_utf8_lossy(head).to_lowercase();
         assert!(head.contains("content-encoding: gzip\r\n"), "{head}");
         samples(&std::io::read_to_string(GzDecoder::new(body)).expect("valid gzip"))

@@ -15,7 +15,6 @@ use crate::{HANG, tool};
 const SECRET: &str = "s3cret";
 const CALLER_SPAN: &str = "00000000000000aa";
 
-/// A server and its collector.
 struct Traced {
     server: Server,
     collector: Process,
@@ -144,7 +143,7 @@ fn requests() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// The spans of [`requests`], checked for their nesting and without ids, times and ports.
+/// Checks how the spans nest, then removes IDs, times and ports.
 fn comparable_spans(subject: Subject) -> Option<Vec<Value>> {
     let flags = [
         "--distributed-tracing-service-name=store",
@@ -182,7 +181,7 @@ fn comparable_spans(subject: Subject) -> Option<Vec<Value>> {
             "{times:?}"
         );
         if child["name"] == "watch" && subject != Subject::Kvorum {
-            // Official servers report a lost connection as canceled or as unavailable, by chance.
+            // Official servers report a lost connection as either canceled or unavailable.
             call["attributes"]["rpc.response.status_code"] = json!("CANCELLED");
             call["status"] = json!("Unset");
         }
