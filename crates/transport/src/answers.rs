@@ -1,4 +1,4 @@
-//! Answers in the shapes that Go's HTTP server gives them.
+//! HTTP responses in the same format as Go's HTTP server.
 
 use bytes::Bytes;
 
@@ -6,7 +6,7 @@ use crate::HttpResponse;
 
 const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
 
-/// A 200 answer.
+/// A 200 response.
 pub fn ok(content_type: &str, body: impl Into<Bytes>) -> HttpResponse {
     HttpResponse {
         status: 200,
@@ -15,12 +15,12 @@ pub fn ok(content_type: &str, body: impl Into<Bytes>) -> HttpResponse {
     }
 }
 
-/// A 200 answer of text.
+/// A 200 response with a plain text body.
 pub fn text(body: impl Into<Bytes>) -> HttpResponse {
     ok(PLAIN_TEXT, body)
 }
 
-/// A failure: text, a line feed, and a header that forbids guessing.
+/// A plain text error response, like Go's `http.Error`.
 pub fn error(status: u16, message: &str) -> HttpResponse {
     HttpResponse {
         status,
@@ -32,19 +32,19 @@ pub fn error(status: u16, message: &str) -> HttpResponse {
     }
 }
 
-/// The answer for a path that is not there.
+/// A 404 response.
 pub fn not_found() -> HttpResponse {
     error(404, "404 page not found")
 }
 
-/// The answer for a method that is not taken.
+/// A 405 response with an `Allow` header.
 pub fn method_not_allowed(allowed: &str) -> HttpResponse {
     let mut reply = error(405, "Method Not Allowed");
     reply.headers.push(("Allow", allowed.to_owned()));
     reply
 }
 
-/// A string as JSON.
+/// Quotes and escapes `text` as a JSON string.
 pub fn json_string(text: &str) -> String {
     let mut json = String::with_capacity(text.len() + 2);
     json.push('"');
@@ -55,7 +55,7 @@ pub fn json_string(text: &str) -> String {
             '\n' => json.push_str("\\n"),
             '\r' => json.push_str("\\r"),
             '\t' => json.push_str("\\t"),
-            // Go also escapes what HTML could misread.
+            // Go also escapes characters that are special in HTML.
             '\0'..='\u{1f}' | '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => {
                 json.push_str(&format!("\\u{:04x}", u32::from(character)));
             }

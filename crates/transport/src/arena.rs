@@ -1,46 +1,43 @@
-//! Memory for requests and entries: many small ones in one piece.
+//! A per-thread arena for small requests, log entries and replies.
 //!
-//! A request lives until it is answered, its entry as long as the log keeps it in memory, a small answer until it is
-//! written, and all are seen as shared slices. In memory of its own each would take two allocations, the bytes and the count of who shares them. Here, those
-//! that a thread makes one after another share a piece and its count.
+//! A standalone `Bytes` needs two allocations: the data and its reference count. Buffers from the arena share
+//! one block and one reference count.
 //!
-//! Whoever keeps a slice keeps the whole piece. So what outlives its neighbours (a key that hangs on a lease, a record, an answer
-//! that flow control holds back)
-//! is copied by whoever keeps it.
+//! A slice keeps its whole block alive, so copy anything long-lived (a key attached to a lease, a record, a
+//! reply blocked by flow control).
 
 use std::cell::RefCell;
 
 use bytes::{Bytes, BytesMut};
 
-/// Bytes of a piece.
 const PIECE_BYTES: usize = 16 << 10;
-/// What is larger has memory of its own.
+/// Larger buffers get their own allocation.
 pub(crate) const SMALL_BYTES_MAX: usize = 1 << 10;
 
 thread_local! {
-    static PIECE: RefCell<BytesMut> = RefCell::default();
+    static BLOCK: RefCell<BytesMut> = RefCell::default();
 }
 
-/// Room for so many bytes, filled by `fill`, which gets an empty buffer and may need less or more. It must not come back here.
+/// Allocates a buffer and lets `fill` write to it. `length` is only a hint. `fill` must not use the arena.
 pub fn bytes(length: usize, fill: impl FnOnce(&mut BytesMut)) -> Bytes {
     if length > SMALL_BYTES_MAX {
-        let mut own = BytesMut::with_capacity(length);
-        fill(&mut own);
-        return own.freeze();
+        let mut buffer = BytesMut::with_capacity(length);
+        fill(&mut buffer);
+        return buffer.freeze();
     }
-    PIECE.with_borrow_mut(|piece| {
-        // Only what is behind those that were split off counts as its capacity.
-        if piece.capacity() < length {
-            *piece = BytesMut::with_capacity(PIECE_BYTES);
+    BLOCK.with_borrow_mut(|block| {
+        // The capacity excludes slices that were already split off.
+        if block.capacity() < length {
+            *block = BytesMut::with_capacity(PIECE_BYTES);
         }
-        fill(piece);
-        piece.split().freeze()
+        fill(block);
+        block.split().freeze()
     })
 }
 
-/// A copy of some bytes.
+/// Copies `source` into the arena.
 pub(crate) fn copy(source: &[u8]) -> Bytes {
-    bytes(source.len(), |room| room.extend_from_slice(source))
+    bytes(source.len(), |buffer| buffer.extend_from_slice(source))
 }
 
 #[cfg(test)]
@@ -60,9 +57,9 @@ mod tests {
     #[test]
     fn neighbours_share_a_piece_and_more_than_was_asked_for_fits() {
         let first = copy(&[1; 10]);
-        let second = bytes(10, |room| room.extend_from_slice(&[2; 10]));
+        let second = bytes(10, |buffer| buffer.extend_from_slice(&[2; 10]));
         assert_eq!(first.as_ptr().wrapping_add(10), second.as_ptr());
-        let grown = bytes(1, |room| room.extend_from_slice(&[3; 2 * PIECE_BYTES]));
+        let grown = bytes(1, |buffer| buffer.extend_from_slice(&[3; 2 * PIECE_BYTES]));
         assert_eq!(
             (grown.len(), &first[..], &second[..]),
             (2 * PIECE_BYTES, &[1; 10][..], &[2; 10][..])

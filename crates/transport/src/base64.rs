@@ -5,7 +5,7 @@ const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwx
 /// Decodes base64. Text whose length is a multiple of four may be padded.
 ///
 /// # Errors
-/// The position of the first byte that cannot stand where it stands, as official servers count it.
+/// The position of the first invalid byte, as etcd reports it.
 /// Source: grpc-go v1.82.1 `internal/transport/http_util.go`, `decodeBinHeader`.
 pub(super) fn decode(text: &[u8]) -> Result<Vec<u8>, usize> {
     let padded = text.len().is_multiple_of(4);

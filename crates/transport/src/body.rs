@@ -11,8 +11,8 @@ pub(super) const PREFIX_BYTES: usize = 5;
 /// Largest reply, in bytes. Source: v3.7.1 `server/etcdserver/api/v3rpc/grpc.go`, `grpcSendMaxSize`.
 pub const REPLY_BYTES_MAX: usize = i32::MAX as usize;
 
-/// Messages up to this size are copied behind their prefix, so that they leave as one piece; larger ones are
-/// sent as they are, after a piece that holds only the prefix.
+/// Messages up to this size are copied into one buffer with their prefix. Larger ones are sent without
+/// copying.
 const COPIED_BYTES_MAX: usize = 4 * 1024;
 
 /// Sizes of replies that are compressed for clients that use gzip. Smaller ones gain little; larger ones would stall the
@@ -22,23 +22,20 @@ const GZIPPED_BYTES: std::ops::RangeInclusive<usize> = 1024..=4 * 1024 * 1024;
 /// One reply message with its gRPC prefix.
 #[derive(Debug)]
 pub struct Body {
-    /// The prefix, and the message too unless the others hold it.
+    /// The prefix, optionally followed by message bytes.
     head: Bytes,
     tail: Bytes,
     rest: Option<Rest>,
-    /// The head lies in memory that it shares with other answers.
     has_neighbours: bool,
 }
 
-/// Bytes that are made piece by piece while the reply is sent.
+/// The part of a reply that is encoded chunk by chunk while it is sent.
 pub(super) struct Rest {
-    /// Length of what was not made yet.
     bytes: usize,
     pieces: Box<dyn Iterator<Item = Bytes> + Send>,
 }
 
 impl Rest {
-    /// Length of what was not made yet.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -48,18 +45,18 @@ impl Iterator for Rest {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
-        let piece = self.pieces.next();
-        let made = piece.as_ref().map_or(0, Bytes::len);
-        let is_right = made <= self.bytes && (piece.is_some() || self.bytes == 0);
-        assert!(is_right, "a reply is as long as its prefix says");
-        self.bytes -= made;
-        piece
+        let chunk = self.pieces.next();
+        let length = chunk.as_ref().map_or(0, Bytes::len);
+        let matches_prefix = length <= self.bytes && (chunk.is_some() || self.bytes == 0);
+        assert!(matches_prefix, "reply length must match its gRPC prefix");
+        self.bytes -= length;
+        chunk
     }
 }
 
 impl std::fmt::Debug for Rest {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(formatter, "{} bytes to be made", self.bytes)
+        write!(formatter, "{} bytes not yet encoded", self.bytes)
     }
 }
 
@@ -74,7 +71,7 @@ impl Body {
         }
     }
 
-    /// A reply written by `write` into a buffer with room for `size_hint` bytes. This is the way without a copy.
+    /// Lets `write` encode the reply directly into a buffer with capacity for `size_hint` bytes.
     #[must_use]
     pub fn encode(size_hint: usize, write: impl FnOnce(&mut BytesMut)) -> Self {
         let mut buffer = BytesMut::with_capacity(PREFIX_BYTES + size_hint);
@@ -87,8 +84,8 @@ impl Body {
         }
     }
 
-    /// Like [`Body::encode`] for the answer to a unary call: a small one shares memory with its neighbours, which are
-    /// written at the same time. `write` makes no other answer.
+    /// Like [`Body::encode`], but allocates small replies in the arena. Meant for unary calls. `write` must
+    /// not use the arena.
     #[must_use]
     pub fn answer(size_hint: usize, write: impl FnOnce(&mut BytesMut)) -> Self {
         Self {
@@ -101,44 +98,43 @@ impl Body {
         }
     }
 
-    /// A reply whose `bytes` bytes are made while it is sent: as long as the client takes nothing, it costs what the
-    /// iterator holds. The pieces must be as long together as announced.
+    /// A reply that is encoded as the client reads it. The chunk lengths must add up to `bytes`.
     #[must_use]
-    pub fn in_pieces(bytes: usize, pieces: impl Iterator<Item = Bytes> + Send + 'static) -> Self {
+    pub fn in_pieces(bytes: usize, chunks: impl Iterator<Item = Bytes> + Send + 'static) -> Self {
         let mut prefix = BytesMut::with_capacity(PREFIX_BYTES);
         prefix.put_u8(0);
-        // A reply whose length does not fit is never sent.
+        // Truncation is harmless: `check_size` rejects oversized replies.
         prefix.put_u32(bytes as u32);
         Self {
             head: prefix.freeze(),
             tail: Bytes::new(),
             rest: Some(Rest {
                 bytes,
-                pieces: Box::new(pieces),
+                pieces: Box::new(chunks),
             }),
             has_neighbours: false,
         }
     }
 
-    /// The same of a protobuf message.
+    /// Like [`Body::from_message`], but allocates small replies in the arena.
     #[must_use]
     pub fn answer_of(message: &impl prost::Message) -> Self {
         Self::answer(message.encoded_len(), |buffer| {
-            // A `BytesMut` grows as needed, so it cannot run out of room.
+            // Cannot fail: `BytesMut` grows as needed.
             let _ = message.encode(buffer);
         })
     }
 
-    /// A reply made of a protobuf message.
+    /// Encodes a protobuf message.
     #[must_use]
     pub fn from_message(message: &impl prost::Message) -> Self {
         Self::encode(message.encoded_len(), |buffer| {
-            // A `BytesMut` grows as needed, so it cannot run out of room.
+            // Cannot fail: `BytesMut` grows as needed.
             let _ = message.encode(buffer);
         })
     }
 
-    /// A reply whose front is written by `write`, with room for `size_hint` bytes, and whose end lies in a buffer already.
+    /// Like [`Body::encode`], followed by the already encoded `tail`, which is not copied.
     #[must_use]
     pub fn encode_before(size_hint: usize, write: impl FnOnce(&mut BytesMut), tail: Bytes) -> Self {
         let mut buffer = BytesMut::with_capacity(PREFIX_BYTES + size_hint);
@@ -154,7 +150,7 @@ impl Body {
         }
     }
 
-    /// A reply made of bytes that are encoded already and may be shared between many calls.
+    /// Wraps an encoded message, which many calls may share.
     #[must_use]
     pub fn from_encoded(message: Bytes) -> Self {
         if message.len() <= COPIED_BYTES_MAX {
@@ -195,7 +191,7 @@ impl Body {
         Err(Self::too_large(length))
     }
 
-    /// What is said instead of a reply of so many bytes.
+    /// The error for a reply of `length` bytes that exceeds [`REPLY_BYTES_MAX`].
     #[must_use]
     pub fn too_large(length: usize) -> Status {
         let text =
@@ -203,7 +199,7 @@ impl Body {
         Status::new(Code::ResourceExhausted, text)
     }
 
-    /// Length in bytes as written, prefix included.
+    /// Length in bytes, including the prefix.
     #[must_use]
     pub fn written_bytes(&self) -> usize {
         let rest = self.rest.as_ref().map_or(0, Rest::bytes);
@@ -215,8 +211,8 @@ impl Body {
     pub fn into_message(mut self) -> Bytes {
         let front = self.head.split_off(PREFIX_BYTES);
         if let Some(rest) = self.rest {
-            let pieces = [front, self.tail].into_iter().chain(rest);
-            return Bytes::from(pieces.collect::<Vec<_>>().concat());
+            let chunks = [front, self.tail].into_iter().chain(rest);
+            return Bytes::from(chunks.collect::<Vec<_>>().concat());
         }
         if self.tail.is_empty() {
             return front;
@@ -237,7 +233,7 @@ impl Body {
         )
     }
 
-    /// The same reply once more, of shared bytes; none of one that is made while it is sent.
+    /// Returns a cheap clone, or `None` if the reply is encoded lazily.
     #[must_use]
     pub fn again(&self) -> Option<Self> {
         self.rest.is_none().then(|| Self {
@@ -248,7 +244,7 @@ impl Body {
         })
     }
 
-    /// The same in memory of its own: for what waits longer than its neighbours.
+    /// Copies the reply out of the arena so that it does not keep a whole block alive while it waits.
     pub(super) fn into_own(mut self) -> Self {
         if self.has_neighbours && self.head.len() <= arena::SMALL_BYTES_MAX {
             self.has_neighbours = false;
@@ -257,13 +253,13 @@ impl Body {
         self
     }
 
-    /// The pieces to write, in order; the second may be empty, and the third is there for large replies alone.
+    /// Returns the parts in wire order. The second may be empty; only large replies have the third.
     pub(super) fn into_pieces(self) -> (Bytes, Bytes, Option<Rest>) {
         (self.head, self.tail, self.rest)
     }
 }
 
-/// Writes a message behind its prefix into an empty buffer.
+/// `buffer` must be empty.
 fn with_prefix(buffer: &mut BytesMut, write: impl FnOnce(&mut BytesMut)) {
     buffer.put_bytes(0, PREFIX_BYTES);
     write(buffer);

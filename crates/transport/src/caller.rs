@@ -153,7 +153,6 @@ impl std::fmt::Debug for Caller {
     }
 }
 
-/// Waits until the deadline has passed.
 async fn wait_until(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => tokio::time::sleep_until(deadline.into()).await,
@@ -246,12 +245,12 @@ pub struct StreamingCall {
     call_metrics: CallMetrics,
 }
 
-/// The end of the requests.
+/// Whether the caller has finished sending requests.
 #[derive(PartialEq, Eq)]
 enum HalfClose {
     /// More requests may follow.
     Open,
-    /// All requests are known, but the service does not know that yet.
+    /// The caller has finished, but the service has not been notified yet.
     Pending,
     Done,
 }
@@ -287,16 +286,16 @@ impl StreamingCall {
     /// Waits for the next event. Cancel-safe.
     pub async fn next(&mut self) -> StreamEvent {
         let deadline = self.deadline;
-        let news = tokio::select! {
+        let event = tokio::select! {
             biased;
-            news = poll_fn(|cx| self.poll(cx)) => news,
+            event = poll_fn(|cx| self.poll(cx)) => event,
             () = wait_until(deadline) => StreamEvent::End(Err(Status::deadline_exceeded())),
         };
-        if let StreamEvent::End(result) = &news {
+        if let StreamEvent::End(result) = &event {
             self.call_metrics.set_result(result);
             self.output.close();
         }
-        news
+        event
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<StreamEvent> {

@@ -1,10 +1,8 @@
-//! The queue through which other threads speak to a connection.
+//! The per-connection queue through which other threads deliver replies.
 //!
-//! Every connection has one. Whoever has an answer pushes it from its own thread; the connection's task takes all
-//! that is there in one turn. The task is woken once per batch: the first push after the task went to sleep takes
-//! the waker, later ones find none and only add to the queue. Who has many answers at once gives them
-//! [`together`]: then the wake-ups come behind the answers, and a connection does not wake, find one and sleep again
-//! before the next.
+//! The connection's task drains the queue once per turn. Only the first push after the task goes to sleep
+//! wakes it. A thread with many replies sends them inside [`together`], so that a connection wakes once for
+//! all of them.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -18,52 +16,50 @@ use tokio::sync::oneshot;
 
 use super::{Body, HttpResponse, Status};
 
-/// Connections that wait to be woken at most, while answers are given together: so many have enough to do.
+/// Deferred wake-ups are flushed at this count, which is enough to keep the workers busy.
 const ASLEEP_MAX: usize = 64;
 
-/// Tasks to be woken behind the answers that a thread is giving.
+/// Tasks to wake when this thread has sent its batch of replies.
 #[derive(Default)]
 struct Asleep {
-    /// Whether the thread gives answers together.
     together: bool,
     wakers: Vec<Waker>,
 }
 
 thread_local! {
-    static ASLEEP: RefCell<Asleep> = RefCell::default();
+    static DEFERRED: RefCell<Asleep> = RefCell::default();
 }
 
-/// Runs `answers`, which gives answers to any connections, and wakes these behind it.
-pub fn together(answers: impl FnOnce()) {
-    ASLEEP.with_borrow_mut(|asleep| asleep.together = true);
-    answers();
-    ASLEEP.with_borrow_mut(|asleep| asleep.together = false);
+/// Runs `send_replies` and only then wakes the connections that it sent replies to.
+pub fn together(send_replies: impl FnOnce()) {
+    DEFERRED.with_borrow_mut(|deferred| deferred.together = true);
+    send_replies();
+    DEFERRED.with_borrow_mut(|deferred| deferred.together = false);
     wake_asleep();
 }
 
-/// Wakes those who wait for it now: what comes next takes longer than an answer.
+/// Performs the deferred wake-ups now. Call this before slow work.
 pub fn wake_asleep() {
-    // Outside of the borrow: waking may run anything.
-    let mut wakers = ASLEEP.with_borrow_mut(|asleep| std::mem::take(&mut asleep.wakers));
+    // Wake outside the borrow: a waker may run arbitrary code.
+    let mut wakers = DEFERRED.with_borrow_mut(|deferred| std::mem::take(&mut deferred.wakers));
     wakers.drain(..).for_each(Waker::wake);
-    ASLEEP.with_borrow_mut(|asleep| {
-        // With its room for the next; waking may have begun another list.
-        if asleep.wakers.capacity() == 0 {
-            asleep.wakers = wakers;
+    DEFERRED.with_borrow_mut(|deferred| {
+        // Reuse the allocation, unless a waker has started a new list.
+        if deferred.wakers.capacity() == 0 {
+            deferred.wakers = wakers;
         }
     });
 }
 
-/// Wakes a task, now or behind the answers that this thread is giving.
 fn wake(waker: Waker) {
-    let kept = ASLEEP.with_borrow_mut(|asleep| {
-        if !asleep.together {
+    let queued = DEFERRED.with_borrow_mut(|deferred| {
+        if !deferred.together {
             return Err(waker);
         }
-        asleep.wakers.push(waker);
-        Ok(asleep.wakers.len())
+        deferred.wakers.push(waker);
+        Ok(deferred.wakers.len())
     });
-    match kept {
+    match queued {
         Err(waker) => waker.wake(),
         Ok(count) if count >= ASLEEP_MAX => wake_asleep(),
         Ok(_) => {}
@@ -76,20 +72,20 @@ pub(super) type Work = Box<dyn FnOnce() -> Result<Body, Status> + Send>;
 /// Called with the result that the client gets, or dropped if the call is canceled.
 pub(super) type Observer = Box<dyn FnOnce(&Result<Body, Status>) + Send>;
 
-/// What a connection is told. `stream` is the HTTP/2 stream id, never used twice on a connection.
+/// A message to a connection's task. `stream` is the HTTP/2 stream ID, which a connection never reuses.
 pub(super) enum Completion {
-    /// The answer to a unary call.
+    /// The reply to a unary call.
     Reply {
         stream: u32,
         result: Result<Body, Status>,
     },
-    /// Work whose result is the answer to a unary call.
+    /// A function that produces the reply to a unary call.
     Run { stream: u32, work: Work },
     /// Registers an observer of a unary call.
     Observe { stream: u32, observer: Observer },
     /// Progress of a request that is not gRPC.
     Page { stream: u32, event: PageEvent },
-    /// Something about this stream may go on: replies wait, data arrived, the window opened.
+    /// The stream may be able to make progress.
     Poll { stream: u32 },
 }
 
@@ -113,12 +109,12 @@ pub(super) enum PageEvent {
     End,
 }
 
-/// The queue and the sleeping task, if it sleeps.
+/// The queue of one connection, with the waker of its task.
 #[derive(Default)]
 pub(super) struct Completions {
     state: Mutex<State>,
-    /// Bytes of replies made in the connection's own turn and not sent to HTTP/2 yet. Reset only after the whole
-    /// queue is handled, so a reply may count twice for a moment but never goes uncounted.
+    /// Bytes of replies encoded inline by the connection's task and not yet passed to HTTP/2. Reset only
+    /// after the whole queue is drained, so a reply may briefly count twice but is never missed.
     made_bytes: AtomicUsize,
 }
 
@@ -135,7 +131,7 @@ impl Completions {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds one completion; dropped if the connection is gone.
+    /// Queues a completion, or drops it if the connection is closed.
     pub(super) fn push(&self, completion: Completion) {
         let mut state = self.lock();
         if state.closed {
@@ -149,24 +145,21 @@ impl Completions {
         }
     }
 
-    /// The connection's own turn has made an answer of so many bytes.
     pub(super) fn made(&self, bytes: usize) {
         self.made_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Bytes of replies made in the connection's own turn and not sent to HTTP/2 yet.
     pub(super) fn made_bytes(&self) -> usize {
         self.made_bytes.load(Ordering::Relaxed)
     }
 
-    /// Stops counting the replies made so far: they have reached HTTP/2, which counts them itself.
+    /// Call when the replies have reached HTTP/2, which then accounts for them.
     pub(super) fn reset_made_bytes(&self) {
         self.made_bytes.store(0, Ordering::Relaxed);
     }
 
-    /// Says that the task is awake, and moves everything queued behind what is in `batch`. Whoever adds something from
-    /// now on has nobody to wake, until [`take`](Self::take) finds nothing: a task that is given an answer by its own turn
-    /// would wake itself otherwise, and be polled for nothing.
+    /// Appends the queue to `batch` and clears the waker. Otherwise a task that replies inline would wake
+    /// itself and be polled needlessly.
     pub(super) fn awake(&self, batch: &mut VecDeque<Completion>) {
         let mut state = self.lock();
         // Dropped outside the lock.
@@ -179,12 +172,12 @@ impl Completions {
         drop(state);
     }
 
-    /// Moves everything queued into `batch`, which must be empty. With nothing queued, `waker` is kept for the
-    /// next push and `false` is returned.
+    /// Moves the queue into `batch`, which must be empty. If nothing is queued, registers `waker` and returns
+    /// `false`.
     pub(super) fn take(&self, batch: &mut VecDeque<Completion>, waker: &Waker) -> bool {
         debug_assert!(
             batch.is_empty(),
-            "a batch is worked off before the next is taken"
+            "the previous batch must be fully processed"
         );
         let mut state = self.lock();
         if !state.queue.is_empty() {
@@ -198,7 +191,7 @@ impl Completions {
         false
     }
 
-    /// Refuses all later pushes: the connection is gone.
+    /// Drops all queued and future completions.
     pub(super) fn close(&self) {
         let mut state = self.lock();
         state.closed = true;
@@ -208,7 +201,6 @@ impl Completions {
         drop(queue);
     }
 
-    /// Whether the connection is gone.
     pub(super) fn is_closed(&self) -> bool {
         self.lock().closed
     }
@@ -223,7 +215,6 @@ mod tests {
 
     use super::{Completion, Completions};
 
-    /// A task that counts how often it is woken.
     #[derive(Default)]
     struct Task(AtomicUsize);
 
@@ -244,7 +235,7 @@ mod tests {
             task.0.swap(0, Ordering::Relaxed)
         };
         assert!(!completions.take(&mut batch, &waker));
-        assert_eq!(push(3), 1, "it slept");
+        assert_eq!(push(3), 1, "a sleeping task is woken once");
         completions.awake(&mut batch);
         assert_eq!(std::mem::take(&mut batch).len(), 3);
         assert_eq!(push(2), 0);
@@ -252,7 +243,7 @@ mod tests {
         assert_eq!(std::mem::take(&mut batch).len(), 2);
         assert!(!completions.take(&mut batch, &waker));
         completions.awake(&mut batch);
-        assert_eq!(push(2), 0, "it woke for something else");
+        assert_eq!(push(2), 0, "a running task is not woken");
         assert!(completions.take(&mut batch, &waker));
     }
 }

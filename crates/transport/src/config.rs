@@ -1,4 +1,4 @@
-//! What a listener is told at start.
+//! Configuration of listeners and connections.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -7,31 +7,31 @@ use std::time::Duration;
 use super::{Gate, HttpHandler, Service, TlsServer};
 use kvorum_metrics::Metrics;
 
-/// Where to listen.
+/// An address to listen on or connect to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Address {
-    /// `host:port`; port 0 takes a free one. A wildcard host listens on IPv6 and IPv4.
+    /// `host:port`; port 0 picks a free port. A wildcard host listens on IPv6 and IPv4.
     Tcp(String),
-    /// Path of a socket file. `unix://name:port` means the file `name:port` in the working folder.
+    /// Path of a socket file. `unix://name:port` means the file `name:port` in the working directory.
     Unix(PathBuf),
 }
 
-/// One listener.
+/// Configuration of one listener.
 #[derive(Clone)]
 pub struct ListenerConfig {
     /// Where to listen.
     pub address: Address,
-    /// Who connects.
+    /// Whether this is a client or a peer port.
     pub side: Side,
     /// Sets SO_REUSEPORT, so that several processes share the port.
     pub reuse_port: bool,
-    /// Speaks TLS with who connects. `None`: connections are in the clear.
+    /// TLS configuration, or `None` for plaintext only.
     pub tls: Option<Arc<TlsServer>>,
-    /// Accepts plaintext connections beside `tls`.
+    /// Accepts plaintext connections even if `tls` is set.
     pub takes_plain: bool,
-    /// Answers gRPC. `None`: HTTP/2 connections are refused.
+    /// Serves gRPC. If `None`, HTTP/2 connections are rejected.
     pub service: Option<Arc<dyn Service>>,
-    /// Answers HTTP/1. `None`: HTTP/1 connections are refused.
+    /// Serves HTTP/1. If `None`, HTTP/1 connections are rejected.
     pub http: Option<Arc<dyn HttpHandler>>,
 }
 
@@ -42,31 +42,31 @@ pub struct Settings {
     pub max_request_bytes: usize,
     /// `--max-concurrent-streams` per connection. `u32::MAX`: no limit.
     pub max_concurrent_streams: u32,
-    /// `--grpc-keepalive-min-time`: a client that pings more often is sent away. Zero: pings are not policed.
+    /// `--grpc-keepalive-min-time`: clients that ping more often are disconnected. Zero disables the check.
     pub keepalive_min_time: Duration,
     /// `--grpc-keepalive-interval`: a connection silent for this long is pinged. Zero: never.
     pub keepalive_interval: Duration,
     /// `--grpc-keepalive-timeout`: a ping unanswered for this long closes the connection. Zero: never pinged.
     pub keepalive_timeout: Duration,
-    /// Time for the first bytes of a connection to show what it speaks.
+    /// Time limit for detecting the protocol of a new connection.
     pub sniff_timeout: Duration,
-    /// Time for the whole header of an HTTP/1 request.
+    /// Time limit for reading the headers of an HTTP/1 request.
     pub header_timeout: Duration,
-    /// Time that calls in flight get at shutdown before their connections are cut.
+    /// How long shutdown waits for in-flight calls before it closes their connections.
     pub drain_timeout: Duration,
-    /// Open connections per listener. Further ones wait in the backlog of the socket.
+    /// Maximum open connections per listener. Further connections wait in the socket's backlog.
     pub max_connections: usize,
-    /// Unary calls that take longer are logged (`--warning-unary-request-duration`). Zero: none is.
+    /// Slower unary calls are logged (`--warning-unary-request-duration`). Zero disables the warning.
     pub warning_unary_duration: Duration,
-    /// Holds gRPC calls back until it is opened. `None`: they are served at once.
+    /// If set, gRPC calls are held until the gate opens.
     pub gate: Option<Gate>,
-    /// Who connects, for the log.
+    /// Used in log messages.
     pub side: Side,
-    /// Where calls and bytes are counted.
+    /// Call and traffic metrics.
     pub metrics: Arc<Metrics>,
 }
 
-/// Who connects to a port.
+/// Whether a port serves clients or peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
     /// Clients.
@@ -76,7 +76,7 @@ pub enum Side {
 }
 
 impl Side {
-    /// The word in log lines.
+    /// The name used in log messages.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -86,8 +86,8 @@ impl Side {
     }
 }
 
-/// Room above `--max-request-bytes` that a gRPC message may take. Source: v3.7.1
-/// `server/etcdserver/api/v3rpc/grpc.go`, `grpcOverheadBytes`.
+/// Bytes by which a gRPC message may exceed `--max-request-bytes`.
+/// Source: v3.7.1 `server/etcdserver/api/v3rpc/grpc.go`, `grpcOverheadBytes`.
 pub const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;
 
 /// File descriptors kept for files and peers when connections are limited. Source: v3.7.1

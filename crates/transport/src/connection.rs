@@ -1,13 +1,13 @@
 //! One HTTP/2 connection and all its calls, in one task.
 //!
-//! The task works in turns. A turn takes what the client sent and what other threads answered, until there is
-//! neither, and then writes everything that came of it at once. A unary call never has a task, a timer or a channel
-//! of its own: it is an entry in the table of streams from its headers to its answer.
+//! The task works in turns. A turn processes all pending requests and completions, then writes the output at
+//! once. A unary call has no task, timer or channel; it is only an entry in the stream table.
 //!
 //! Invariants:
-//! - An entry leaves the table when its call is over, so a completion for an unknown stream is late and is ignored.
+//! - Finished calls are removed from the table, so a completion for an unknown stream is stale and is
+//!   ignored.
 //! - `next_deadline` is never later than the deadline of any call.
-//! - `abandoned` is the number of calls that are over for the client while the service still works on them.
+//! - `abandoned_calls` counts canceled or expired calls that the service is still processing.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -41,21 +41,20 @@ use super::{ReplySink, Service, Settings, Status, StreamSink, Turn};
 use kvorum_config::Span;
 use kvorum_metrics::GrpcMetrics;
 
-/// Bytes of answers that may wait for a client before further reads are put off.
+/// Read requests are deferred while more reply bytes than this wait for the client.
 pub(super) const UNSENT_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Calls that may be over for the client while a service still works on them; at more the client is not read. A
-/// client that opens and resets streams without end costs no more than these.
+/// Above this many abandoned calls the socket is not read. This bounds the cost of a rapid reset attack.
 const ABANDONED_MAX: usize = 1024;
 
-/// Bytes read at once. The room is shared by all connections of a thread.
+/// Size of the read buffer that all connections of a thread share.
 const READ_BYTES: usize = 64 * 1024;
 
 thread_local! {
-    static READ_ROOM: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
+    static READ_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
 }
 
-/// What all connections of a listener share.
+/// Shared by all connections of a listener.
 pub(super) struct Shared {
     pub(super) service: Arc<dyn Service>,
     pub(super) routes: Routes,
@@ -63,13 +62,12 @@ pub(super) struct Shared {
     pub(super) metrics: Arc<GrpcMetrics>,
 }
 
-/// A call in one of its states.
 pub(super) enum Call {
-    /// The body of a unary request is not all there.
+    /// The body of a unary request is still arriving.
     Gathering(Gathering),
-    /// A unary request is with the service.
+    /// The service is processing a unary request.
     Answering(Answering),
-    /// A call is answered, and a part of that waits for flow control.
+    /// The reply is complete, but part of it is blocked by flow control.
     Draining,
     /// A streaming call.
     Streaming(Box<StreamCall>),
@@ -77,47 +75,44 @@ pub(super) enum Call {
     Page(PageCall),
 }
 
-/// What a look at the socket found.
 enum Requests {
     Came,
-    /// Nothing, and the socket wakes the task when that changes.
+    /// No data; the waker is registered.
     None,
-    /// Nobody looked.
+    /// The socket was not read because of backpressure.
     PutOff,
-    /// Nothing will come after the client's end, or an error.
+    /// End of file or an error.
     Over,
 }
 
-/// One connection. A future that is ready when the connection is over.
+/// A future that serves one connection until it closes.
 pub(super) struct Connection {
     http2: Http2<Call>,
     socket: Socket,
     shared: Arc<Shared>,
     peer: Arc<Peer>,
-    /// Answers requests that are not gRPC. `None` refuses them.
+    /// Serves non-gRPC requests. If `None`, they are rejected.
     pages: Option<Pages>,
     completions: Arc<Completions>,
     batch: VecDeque<Completion>,
-    /// The beginning of a frame whose rest has not come.
     torn: Vec<u8>,
-    /// Reads put off because the client does not take their predecessors' answers.
+    /// Read requests that wait until the client has consumed earlier replies.
     put_off: VecDeque<(u32, Work)>,
     abandoned: usize,
     next_deadline: Option<Instant>,
     timer: Option<Pin<Box<Sleep>>>,
     keepalive: Keepalive,
     pings: PingGuard,
-    /// Anything arrived since the keepalive was told.
+    /// Data has arrived since `keepalive` was last polled.
     heard: bool,
-    /// The client was told why the connection ends: nothing but that is to be written.
+    /// A fatal GOAWAY is queued; nothing may follow it.
     broken: bool,
-    /// Compressed requests may be a thousand times the work of their size, so the task yields after every read.
+    /// A compressed request can expand a thousandfold, so the task then yields after every read.
     has_used_gzip: bool,
 }
 
 impl Connection {
-    /// A connection that began with `first`: a whole preface, and perhaps more. `pages` answers requests that are
-    /// not gRPC.
+    /// `first` holds the bytes already read: the whole preface and possibly more.
     pub(super) fn new(
         socket: Socket,
         first: &Bytes,
@@ -151,7 +146,7 @@ impl Connection {
         connection
     }
 
-    /// Ready once the client has said what HTTP/2 begins with, or the connection is over.
+    /// Ready once the client's initial SETTINGS frame has arrived or the connection has closed.
     pub(super) fn poll_opened(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         match Pin::new(&mut *self).poll(cx) {
             Poll::Pending if !self.http2.is_opened() => Poll::Pending,
@@ -159,12 +154,12 @@ impl Connection {
         }
     }
 
-    /// Lets the calls in flight end and takes no new ones.
+    /// Stops accepting calls and lets in-flight calls finish.
     pub(super) fn start_shutdown(&mut self) {
         self.http2.start_shutdown();
     }
 
-    /// Ends all calls and gives back the socket, for the last words.
+    /// Returns the socket so that the caller can close it gracefully.
     pub(super) fn end(&mut self) -> &mut Socket {
         self.completions.close();
         for call in self.http2.take_calls() {
@@ -173,12 +168,11 @@ impl Connection {
         &mut self.socket
     }
 
-    /// Panics with the rule that broke. For fuzzing.
+    /// Used by the fuzzer.
     pub(super) fn check_invariants(&self) {
         self.http2.check_invariants();
     }
 
-    /// Takes bytes of the client.
     fn take(&mut self, turn: &mut Turn, bytes: &[u8]) {
         self.heard |= !bytes.is_empty();
         if self.torn.is_empty() {
@@ -186,25 +180,25 @@ impl Connection {
             self.torn.extend_from_slice(rest);
             return;
         }
-        let mut torn = std::mem::take(&mut self.torn);
-        torn.extend_from_slice(bytes);
-        let rest = self.take_frames(turn, &torn).len();
+        let mut buffered = std::mem::take(&mut self.torn);
+        buffered.extend_from_slice(bytes);
+        let rest = self.take_frames(turn, &buffered).len();
         if rest > 0 {
-            torn.drain(..torn.len() - rest);
-            self.torn = torn;
+            buffered.drain(..buffered.len() - rest);
+            self.torn = buffered;
         }
     }
 
-    /// Takes whole frames and returns what is left.
+    /// Processes all complete frames and returns the remaining bytes.
     fn take_frames<'a>(&mut self, turn: &mut Turn, mut bytes: &'a [u8]) -> &'a [u8] {
         let shared = Arc::clone(&self.shared);
         while !self.broken {
             match self.http2.next(&mut bytes, &shared.routes) {
                 Ok(Some(event)) => self.event(turn, event),
                 Ok(None) => break,
-                Err(broken) => {
-                    tracing::debug!("remote-addr" = self.peer.address, reason = ?broken.0, "client connection failed");
-                    self.give_up(broken.0, b"");
+                Err(error) => {
+                    tracing::debug!("remote-addr" = self.peer.address, reason = ?error.0, "client connection failed");
+                    self.give_up(error.0, b"");
                 }
             }
         }
@@ -245,12 +239,12 @@ impl Connection {
     }
 
     fn begin(&mut self, turn: &mut Turn, stream: u32, head: Arc<Head>, ended: bool) {
-        let found = match &*head {
-            Head::Call(found) => found,
+        let headers = match &*head {
+            Head::Call(headers) => headers,
             Head::NotGrpc(response) => return self.explain(stream, ended, response),
             _ => return self.begin_page(stream, head, ended),
         };
-        let deadline = match head::deadline(found.timeout) {
+        let deadline = match head::deadline(headers.timeout) {
             Ok(deadline) => deadline,
             Err(status) => {
                 return self.http2.refuse(stream, ended, &Refusal::of_call(status));
@@ -262,17 +256,17 @@ impl Connection {
                 self.next_deadline = Some(deadline);
             }
         }
-        let (index, uses_gzip) = (found.index, found.uses_gzip);
-        if found.method.kind == MethodKind::Unary {
+        let (index, uses_gzip) = (headers.index, headers.uses_gzip);
+        if headers.method.kind == MethodKind::Unary {
             let started = self.shared.metrics.started(index);
-            let gathering = Gathering::new(head, index, deadline, started);
-            self.open_call(stream, ended, uses_gzip, Call::Gathering(gathering));
+            let receiving = Gathering::new(head, index, deadline, started);
+            self.open_call(stream, ended, uses_gzip, Call::Gathering(receiving));
             if ended {
                 self.data(turn, stream, &[], ended);
             }
             return;
         }
-        let kind = found.method.kind;
+        let kind = headers.method.kind;
         let state = StreamState::new(stream, Arc::clone(&self.completions), deadline);
         let sink = StreamSink::new(Arc::clone(&state));
         let handler = self
@@ -303,7 +297,6 @@ impl Connection {
         }
     }
 
-    /// Answers a request for a page on a connection that serves none.
     fn explain(&mut self, stream: u32, ended: bool, response: &HttpResponse) {
         if !self.may_make_replies() {
             return self.http2.refuse_stream(stream);
@@ -351,10 +344,9 @@ impl Connection {
             .saturating_add(GRPC_OVERHEAD_BYTES)
     }
 
-    /// The call as the service sees it.
     fn call_head(&self, head: &Head, deadline: Option<Instant>) -> CallHead {
         let Head::Call(found) = head else {
-            unreachable!("only calls are taken in");
+            unreachable!("only gRPC requests reach the service");
         };
         CallHead {
             method: found.method,
@@ -371,8 +363,8 @@ impl Connection {
             return;
         };
         match call {
-            Call::Gathering(gathering) => {
-                let request = gathering.take(data, ended, message_bytes_max);
+            Call::Gathering(receiving) => {
+                let request = receiving.take(data, ended, message_bytes_max);
                 self.http2.release(stream, data.len());
                 if let Some(request) = request {
                     self.serve(turn, stream, request);
@@ -387,35 +379,35 @@ impl Connection {
                     self.http2.release(stream, data.len());
                 }
             }
-            // The client sends more than its one request.
+            // Discard data that follows a unary request.
             Call::Answering(_) | Call::Draining => {
                 self.http2.release(stream, data.len());
             }
         }
     }
 
-    /// Gives a unary request to the service, or refuses it.
+    /// Passes a unary request to the service, or replies with its decoding error.
     fn serve(&mut self, turn: &mut Turn, stream: u32, request: Result<Bytes, Status>) {
         let Some(call) = self.http2.call(stream) else {
             return;
         };
-        let Call::Gathering(gathering) = call else {
+        let Call::Gathering(receiving) = call else {
             return;
         };
         let message = match request {
             Ok(message) => message,
             Err(status) => {
-                let (index, started) = (gathering.index, gathering.started);
+                let (index, started) = (receiving.index, receiving.started);
                 return self.answer(stream, index, started, Err(status));
             }
         };
-        let answering = gathering.answering();
-        let (head, deadline) = (Arc::clone(&gathering.head), gathering.deadline);
-        self.shared.metrics.received(answering.index, message.len());
-        *call = Call::Answering(answering);
+        let awaiting = receiving.answering();
+        let (head, deadline) = (Arc::clone(&receiving.head), receiving.deadline);
+        self.shared.metrics.received(awaiting.index, message.len());
+        *call = Call::Answering(awaiting);
         let head = self.call_head(&head, deadline);
-        let has_room = self.may_make_replies();
-        let sink = ReplySink::new(stream, Arc::clone(&self.completions), deadline, has_room);
+        let has_capacity = self.may_make_replies();
+        let sink = ReplySink::new(stream, Arc::clone(&self.completions), deadline, has_capacity);
         self.shared.service.unary(turn, head, message, sink);
     }
 
@@ -424,7 +416,6 @@ impl Connection {
         self.http2.unsent() + self.completions.made_bytes() <= UNSENT_BYTES_MAX
     }
 
-    /// Lets a streaming call do what it can.
     fn poll_stream(&mut self, turn: &mut Turn, stream: u32) {
         let Some(call) = self.http2.call(stream) else {
             return;
@@ -459,8 +450,8 @@ impl Connection {
         self.shared.metrics.handled(index, code, started);
         self.warn_if_slow(index, started.elapsed(), &result);
         if let Some(call) = self.http2.call(stream) {
-            if let Call::Answering(answering) = call {
-                while let Some(observer) = answering.observers.pop() {
+            if let Call::Answering(awaiting) = call {
+                while let Some(observer) = awaiting.observers.pop() {
                     observer(&result);
                 }
             }
@@ -515,8 +506,8 @@ impl Connection {
             }
             Completion::Run { stream, work } => self.run(stream, work),
             Completion::Observe { stream, observer } => {
-                if let Some(Call::Answering(answering)) = self.http2.call(stream) {
-                    answering.observers.push(observer);
+                if let Some(Call::Answering(awaiting)) = self.http2.call(stream) {
+                    awaiting.observers.push(observer);
                 }
             }
             Completion::Page { stream, event } => self.continue_page(stream, event),
@@ -531,15 +522,15 @@ impl Connection {
         }
     }
 
-    /// Which method a call that is with the service is of, and when it started.
+    /// Returns the method index and start time if the call still awaits its reply.
     fn answering(&mut self, stream: u32) -> Option<(usize, kvorum_metrics::Started)> {
         match self.http2.call(stream) {
-            Some(Call::Answering(answering)) => Some((answering.index, answering.started)),
+            Some(Call::Answering(awaiting)) => Some((awaiting.index, awaiting.started)),
             _ => None,
         }
     }
 
-    /// A stream was reset. Streaming calls hear of it by being dropped.
+    /// Handles a stream reset. Streaming calls notify their service when dropped.
     fn cancel(&mut self, call: &mut Call) {
         if let Call::Streaming(streaming) = call {
             streaming.release(&mut self.http2);
@@ -548,7 +539,7 @@ impl Connection {
         count_cancelled(&self.shared.metrics, call);
     }
 
-    /// Answers the calls whose deadline has passed and finds the next deadline.
+    /// Fails the calls whose deadline has passed and updates `next_deadline`.
     fn expire(&mut self, turn: &mut Turn, now: Instant) {
         let is_expired = |call: &Call| call.deadline().is_some_and(|deadline| deadline <= now);
         let expired: Vec<u32> = self
@@ -560,13 +551,13 @@ impl Connection {
         for stream in expired {
             let status = Status::deadline_exceeded();
             match self.http2.call(stream) {
-                Some(Call::Answering(answering)) => {
-                    let (index, started) = (answering.index, answering.started);
+                Some(Call::Answering(awaiting)) => {
+                    let (index, started) = (awaiting.index, awaiting.started);
                     self.abandoned += 1;
                     self.answer(stream, index, started, Err(status));
                 }
-                Some(Call::Gathering(gathering)) => {
-                    let (index, started) = (gathering.index, gathering.started);
+                Some(Call::Gathering(receiving)) => {
+                    let (index, started) = (receiving.index, receiving.started);
                     self.answer(stream, index, started, Err(status));
                 }
                 Some(Call::Streaming(streaming)) => {
@@ -580,7 +571,7 @@ impl Connection {
         self.next_deadline = deadlines.min();
     }
 
-    /// Lets due deadlines pass and sleeps until the next. Returns whether calls were answered.
+    /// Returns whether the deadline timer has fired.
     fn poll_deadlines(&mut self, cx: &mut Context<'_>) -> bool {
         let Some(deadline) = self.next_deadline else {
             return false;
@@ -599,13 +590,13 @@ impl Connection {
         true
     }
 
-    /// Reads what the socket has, unless the client does not read either.
+    /// Reads from the socket, unless backpressure applies.
     fn poll_requests(&mut self, cx: &mut Context<'_>) -> Requests {
         if !self.http2.outbox.has_room() || self.abandoned > ABANDONED_MAX {
             return Requests::PutOff;
         }
-        READ_ROOM.with_borrow_mut(|room| {
-            let mut buffer = ReadBuf::new(room);
+        READ_BUFFER.with_borrow_mut(|storage| {
+            let mut buffer = ReadBuf::new(storage);
             match self.socket.poll_read(cx, &mut buffer) {
                 Poll::Pending => Requests::None,
                 Poll::Ready(Ok(())) if !buffer.filled().is_empty() => {
@@ -618,7 +609,7 @@ impl Connection {
         })
     }
 
-    /// Works off what other threads have answered. Returns whether there was anything.
+    /// Returns whether there were any completions.
     fn take_completions(&mut self, cx: &mut Context<'_>) -> bool {
         let mut batch = std::mem::take(&mut self.batch);
         let is_whole_queue = batch.is_empty();
@@ -638,7 +629,7 @@ impl Connection {
         more
     }
 
-    /// Gives the socket what waits. Ready: it has failed.
+    /// Writes pending output. `Ready` means that the socket has failed.
     fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         loop {
             self.http2.pump();
@@ -666,19 +657,19 @@ impl Connection {
         }
     }
 
-    /// One turn. Ready: the connection is over.
+    /// Runs one turn. `Ready` means that the connection has ended.
     fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let mut socket_wakes = false;
+        let mut wakeup_registered = false;
         loop {
-            let mut news = false;
-            if !socket_wakes {
+            let mut progressed = false;
+            if !wakeup_registered {
                 match self.poll_requests(cx) {
                     Requests::Came if self.has_used_gzip => {
                         cx.waker().wake_by_ref();
-                        socket_wakes = true;
+                        wakeup_registered = true;
                     }
-                    Requests::Came => news = true,
-                    Requests::None => socket_wakes = true,
+                    Requests::Came => progressed = true,
+                    Requests::None => wakeup_registered = true,
                     Requests::PutOff => {}
                     Requests::Over => return Poll::Ready(()),
                 }
@@ -686,11 +677,11 @@ impl Connection {
             if self.broken {
                 return Poll::Ready(());
             }
-            let (heard, http2) = (std::mem::take(&mut self.heard), &mut self.http2);
-            if self.keepalive.poll(cx, heard, || http2.ping()).is_ready() {
+            let (received_data, http2) = (std::mem::take(&mut self.heard), &mut self.http2);
+            if self.keepalive.poll(cx, received_data, || http2.ping()).is_ready() {
                 tracing::debug!(
                     "remote-addr" = self.peer.address,
-                    "client does not answer pings"
+                    "keepalive ping timed out, closing client connection"
                 );
                 return Poll::Ready(());
             }
@@ -699,12 +690,12 @@ impl Connection {
             {
                 self.run(stream, work);
             }
-            news |= self.take_completions(cx);
-            news |= self.poll_deadlines(cx);
+            progressed |= self.take_completions(cx);
+            progressed |= self.poll_deadlines(cx);
             if self.http2.is_finished() {
                 return Poll::Ready(());
             }
-            if !news {
+            if !progressed {
                 return Poll::Pending;
             }
         }
@@ -714,20 +705,20 @@ impl Connection {
 impl Call {
     fn deadline(&self) -> Option<Instant> {
         match self {
-            Self::Gathering(gathering) => gathering.deadline,
-            Self::Answering(answering) => answering.deadline,
+            Self::Gathering(receiving) => receiving.deadline,
+            Self::Answering(awaiting) => awaiting.deadline,
             Self::Streaming(streaming) => streaming.deadline(),
-            // It is answered already; how long the client takes to read is its own affair.
+            // The deadline does not cover the time that the client takes to read the reply.
             Self::Draining | Self::Page(_) => None,
         }
     }
 }
 
-/// Counts a call that ends without an answer. Streaming calls count themselves.
+/// Streaming calls record their own metrics when dropped.
 fn count_cancelled(metrics: &GrpcMetrics, call: &Call) {
     let (index, started) = match call {
-        Call::Gathering(gathering) => (gathering.index, gathering.started),
-        Call::Answering(answering) => (answering.index, answering.started),
+        Call::Gathering(receiving) => (receiving.index, receiving.started),
+        Call::Answering(awaiting) => (awaiting.index, awaiting.started),
         Call::Draining | Call::Streaming(_) | Call::Page(_) => return,
     };
     metrics.handled(index, Code::Canceled, started);
@@ -742,15 +733,15 @@ impl Future for Connection {
         loop {
             let turn = self.poll_turn(cx);
             let could_read = self.http2.outbox.has_room();
-            // What a full socket does not take when the connection is over is lost.
+            // If the connection is ending, output that does not fit the socket buffer is dropped.
             let failed = self.poll_flush(cx);
             if turn.is_ready() || failed.is_ready() {
                 return Poll::Ready(());
             }
-            // What was not read for a full outbox, or put off for unsent answers, may go on now.
-            let goes_on = !could_read && self.http2.outbox.has_room()
+            // The flush may have lifted the backpressure on socket reads or deferred reads.
+            let can_resume = !could_read && self.http2.outbox.has_room()
                 || !self.put_off.is_empty() && self.may_make_replies();
-            if !goes_on {
+            if !can_resume {
                 return Poll::Pending;
             }
         }

@@ -16,7 +16,7 @@ use super::http_body::OutgoingBody;
 use super::tcp::end_with_host;
 use super::{Address, AnswerBody, HttpBody, Side, TlsClient};
 
-/// A request to be sent. `Host` and `Content-Length` (or chunks) are added.
+/// A request to send. `Host` and `Content-Length` (or chunked encoding) are added automatically.
 #[derive(Debug)]
 pub struct OutgoingRequest {
     /// Method, such as `GET`.
@@ -29,13 +29,13 @@ pub struct OutgoingRequest {
     pub body: AnswerBody,
 }
 
-/// The answer to a request.
+/// The response to an [`OutgoingRequest`].
 #[derive(Debug)]
 pub struct IncomingResponse {
     /// Status code, such as 200.
     pub status: u16,
     headers: http::HeaderMap,
-    /// The body, to be read while the connection is kept.
+    /// The body; read it before dropping the connection.
     pub body: HttpBody,
 }
 
@@ -47,7 +47,7 @@ impl IncomingResponse {
     }
 }
 
-/// Host and port of an address, as the resolver takes them: an IPv6 address may name a zone.
+/// Returns host and port in the resolver's format. An IPv6 address may include a zone.
 fn destination(address: &str) -> io::Result<(String, u16)> {
     let invalid = |reason| io::Error::new(io::ErrorKind::InvalidInput, reason);
     let authority = Authority::parse(address).map_err(invalid)?;
@@ -77,7 +77,7 @@ async fn connect(to: (&str, u16), source: Option<IpAddr>) -> io::Result<TcpStrea
     Err(failure)
 }
 
-/// A connection to somebody's HTTP/1 port. It closes when this is dropped.
+/// An outgoing HTTP/1 connection, closed on drop.
 #[derive(Debug)]
 pub struct HttpConnection {
     host: String,
@@ -86,12 +86,12 @@ pub struct HttpConnection {
 }
 
 impl HttpConnection {
-    /// Opens a connection, within `limit`; a handshake has a limit of its own. `host` is what the requests name as their
-    /// host. `tls`: with TLS, to who has a certificate for that name or address. `source` is the local address of a TCP
-    /// connection.
+    /// Connects within `limit`; the TLS handshake has its own timeout. `source` is the local address to bind,
+    /// `host` the value of the `Host` header, and `tls` includes the name that the server's certificate must
+    /// match.
     ///
     /// # Errors
-    /// Those of the operating system; a host that does not resolve; no answer in time; a handshake that failed.
+    /// Name resolution, connecting or the handshake fails or times out.
     pub async fn open(
         address: &Address,
         source: Option<IpAddr>,
@@ -99,13 +99,13 @@ impl HttpConnection {
         limit: Duration,
         tls: Option<(&TlsClient, &str)>,
     ) -> io::Result<Self> {
-        let late = |_| io::Error::new(io::ErrorKind::TimedOut, "connecting took too long");
+        let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "connect timed out");
         match address {
             Address::Tcp(address) => {
                 let (name, port) = destination(address)?;
                 let stream = timeout(limit, connect((name.as_str(), port), source))
                     .await
-                    .map_err(late)??;
+                    .map_err(timed_out)??;
                 stream.set_nodelay(true)?;
                 end_with_host(&stream, Side::Peer)?;
                 Self::secured(stream, host, tls).await
@@ -113,7 +113,7 @@ impl HttpConnection {
             Address::Unix(path) => {
                 let stream = timeout(limit, UnixStream::connect(path))
                     .await
-                    .map_err(late)??;
+                    .map_err(timed_out)??;
                 Self::secured(stream, host, tls).await
             }
         }
@@ -137,7 +137,7 @@ impl HttpConnection {
         let (sender, connection) = handshake(TokioIo::new(stream))
             .await
             .map_err(io::Error::other)?;
-        // How the connection ended shows in the requests on it.
+        // Connection errors surface through the requests.
         let driver = tokio::spawn(async move { drop(connection.await) }).abort_handle();
         Ok(Self {
             host: host.to_owned(),
@@ -152,11 +152,10 @@ impl HttpConnection {
         !self.sender.is_closed()
     }
 
-    /// Sends a request and waits for the head of its answer. One at a time: the body of the answer before must have
-    /// been read.
+    /// Sends a request and waits for the response headers. The previous response body must be fully read.
     ///
     /// # Errors
-    /// The connection broke, or what came back is no HTTP.
+    /// The connection failed or the response is not valid HTTP.
     pub async fn send(&mut self, request: OutgoingRequest) -> io::Result<IncomingResponse> {
         self.sender.ready().await.map_err(io::Error::other)?;
         let mut builder = http::Request::builder()

@@ -1,14 +1,14 @@
-//! The frames of HTTP/2, as they stand on the wire.
+//! The wire format of HTTP/2 frames.
 //!
 //! Source: RFC 9113, sections 4, 6 and 7.
 
 /// Length of a frame header.
 pub(super) const HEADER_BYTES: usize = 9;
 
-/// Length of the text that opens a client's half of a connection.
+/// The client connection preface.
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// Largest payload of a frame that the server takes, and that every client takes.
+/// The default maximum frame payload, used in both directions.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
 
 /// Types of frames.
@@ -23,13 +23,13 @@ pub(super) const GOAWAY: u8 = 7;
 pub(super) const WINDOW_UPDATE: u8 = 8;
 pub(super) const CONTINUATION: u8 = 9;
 
-/// Flag of a PING or SETTINGS that answers one.
+/// Acknowledges a PING or SETTINGS frame.
 pub(super) const ACK: u8 = 1;
 
-/// Flag of the last frame of one side of a stream.
+/// Marks the sender's last frame on a stream.
 pub(super) const END_STREAM: u8 = 0x1;
 
-/// Flags of the frames of a header block: it ends here, its fragment is padded, a priority stands before it.
+/// Flags of header frames.
 pub(super) const END_HEADERS: u8 = 0x4;
 pub(super) const PADDED: u8 = 0x8;
 pub(super) const PRIORITY: u8 = 0x20;
@@ -55,7 +55,6 @@ pub(super) enum ErrorCode {
     EnhanceYourCalm = 11,
 }
 
-/// One frame header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FrameHeader {
     /// Bytes of the payload.
@@ -87,7 +86,6 @@ impl FrameHeader {
     }
 }
 
-/// Appends a whole frame.
 pub(super) fn write(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
     let header = FrameHeader {
         length: payload.len(),
@@ -99,7 +97,7 @@ pub(super) fn write(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload
     out.extend_from_slice(payload);
 }
 
-/// Appends a GOAWAY; clients know some reasons by their `debug` text.
+/// Appends a GOAWAY frame. Clients recognize some reasons by the `debug` text.
 pub(super) fn write_goaway(out: &mut Vec<u8>, last_stream: u32, code: ErrorCode, debug: &[u8]) {
     let mut payload = Vec::with_capacity(8 + debug.len());
     payload.extend_from_slice(&last_stream.to_be_bytes());
@@ -108,7 +106,6 @@ pub(super) fn write_goaway(out: &mut Vec<u8>, last_stream: u32, code: ErrorCode,
     write(out, GOAWAY, 0, 0, &payload);
 }
 
-/// Appends a SETTINGS frame with these parameters.
 pub(super) fn write_settings(out: &mut Vec<u8>, parameters: &[(u16, u32)]) {
     let mut payload = Vec::with_capacity(6 * parameters.len());
     for (name, value) in parameters {
@@ -118,7 +115,7 @@ pub(super) fn write_settings(out: &mut Vec<u8>, parameters: &[(u16, u32)]) {
     write(out, SETTINGS, 0, 0, &payload);
 }
 
-/// The payload of a padded frame without its padding. `None`: there is more padding than payload.
+/// Returns `None` if the padding is longer than the payload.
 pub(super) fn unpadded(header: FrameHeader, payload: &[u8]) -> Option<&[u8]> {
     if !header.has(PADDED) {
         return Some(payload);

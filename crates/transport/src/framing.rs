@@ -6,18 +6,18 @@ use super::body::PREFIX_BYTES;
 use super::{Code, Status};
 use crate::{arena, gzip};
 
-/// Room is made for so many times the bytes of a message that are there, so that a large one is not moved at every
-/// doubling, and a prefix that claims much costs no more than a fixed share of what was sent.
+/// The buffer grows to at most this multiple of the bytes received. That avoids most reallocations for large
+/// messages without trusting the length prefix.
 const ROOM_FACTOR: usize = 16;
 
-/// Cuts the data of one call into messages. Data may arrive in any pieces.
+/// Splits the data of one call into messages.
 #[derive(Debug)]
 pub(super) struct MessageDecoder {
     /// Largest message accepted, in bytes.
     message_bytes_max: usize,
     /// The call has announced gzip.
     uses_gzip: bool,
-    /// The data not yet cut. Its length is what really arrived, whatever the prefix claims.
+    /// Received bytes that are not decoded yet.
     gathered: BytesMut,
 }
 
@@ -30,23 +30,21 @@ impl MessageDecoder {
         }
     }
 
-    /// The message in data that is all there is of a call, and one whole message. `None`: it is anything else, and
-    /// goes the ordinary way.
+    /// Fast path: returns the message if `data` is exactly one uncompressed message.
     pub(super) fn only_message(data: &[u8], message_bytes_max: usize) -> Option<Bytes> {
         let (prefix, message) = data.split_first_chunk::<PREFIX_BYTES>()?;
         let length = check_prefix(*prefix, message_bytes_max, false).ok()?;
         (length == message.len()).then(|| arena::copy(message))
     }
 
-    /// Takes the next piece of data.
     pub(super) fn push(&mut self, data: &[u8]) {
         self.gathered.extend_from_slice(data);
     }
 
-    /// Takes the next whole message. `None`: more data is needed.
+    /// Returns the next message, or `None` if more data is needed.
     ///
     /// # Errors
-    /// The message is too large, does not decompress or is not gRPC. The call is over then.
+    /// The message is too large, fails to decompress or is not gRPC. The caller must end the call.
     pub(super) fn next(&mut self) -> Result<Option<Bytes>, Status> {
         let data = &self.gathered;
         let Some((prefix, _)) = data.split_first_chunk::<PREFIX_BYTES>() else {
@@ -71,14 +69,14 @@ impl MessageDecoder {
         Ok(Some(message))
     }
 
-    /// Whether a message has begun and is not whole. An incomplete prefix does not count: official servers read it
-    /// as the end of the data. Source: grpc-go v1.82.1 `rpc_util.go`, `recvMsg`.
+    /// An incomplete prefix does not count: etcd treats it as a normal end of stream.
+    /// Source: grpc-go v1.82.1 `rpc_util.go`, `recvMsg`.
     pub(super) fn is_torn(&self) -> bool {
         self.gathered.len() >= PREFIX_BYTES
     }
 }
 
-/// Checks a prefix and returns the length of the message behind it.
+/// Validates a prefix and returns the message length.
 /// Source: grpc-go `rpc_util.go`, `recvMsg` and `checkRecvPayload`.
 fn check_prefix(
     prefix: [u8; PREFIX_BYTES],
@@ -110,14 +108,14 @@ fn check_prefix(
 mod tests {
     use super::MessageDecoder;
 
-    /// Feeds `data` in pieces of every size; the messages and the end must not depend on it.
+    /// Feeds `data` in chunks of every size; the result must always be the same.
     fn check(data: &[u8], expected: &[&str], end: Result<bool, &str>) {
         for size in 1..=data.len() {
             let mut decoder = MessageDecoder::new(10, false);
             let mut messages = Vec::new();
             let mut failure = None;
-            for piece in data.chunks(size) {
-                decoder.push(piece);
+            for chunk in data.chunks(size) {
+                decoder.push(chunk);
                 loop {
                     match decoder.next() {
                         Ok(Some(message)) => messages.push(message),
@@ -132,14 +130,14 @@ mod tests {
                     break;
                 }
             }
-            assert_eq!(messages, expected, "pieces of {size}");
+            assert_eq!(messages, expected, "chunks of {size}");
             match end {
-                Ok(torn) => assert_eq!(
+                Ok(is_partial) => assert_eq!(
                     (failure, decoder.is_torn()),
-                    (None, torn),
-                    "pieces of {size}"
+                    (None, is_partial),
+                    "chunks of {size}"
                 ),
-                Err(text) => assert_eq!(failure.as_deref(), Some(text), "pieces of {size}"),
+                Err(text) => assert_eq!(failure.as_deref(), Some(text), "chunks of {size}"),
             }
         }
     }

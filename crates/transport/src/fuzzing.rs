@@ -1,5 +1,5 @@
-//! Entry points for fuzzers. Each takes any bytes, panics if a promise is broken, and returns whether the bytes were
-//! valid enough to reach the code behind the parser.
+//! Fuzz targets. Each accepts arbitrary bytes, panics if an invariant is violated, and returns whether the
+//! input got past the parser.
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -21,7 +21,7 @@ use crate::{Body, Call, Credit, HttpBody, HttpExchange, HttpHandler, HttpReply, 
 use crate::{Method, MethodKind, Peer, ReplySink, RequestStream, Service, Settings, StreamSink};
 use crate::{Turn, answers, sniff};
 
-/// Limit of messages, bodies and header lists: small, so that inputs reach it.
+/// Limit for messages, bodies and header lists, small enough for fuzz inputs to reach.
 const BYTES_MAX: usize = 4096;
 
 /// Inputs arrive in chunks of this size, which splits most frames.
@@ -98,7 +98,7 @@ pub fn http2(bytes: &[u8]) -> bool {
         has_answered |= header.kind == frames::DATA;
         rest = &tail[header.length..];
     }
-    assert!(rest.is_empty() && block.is_empty(), "frames are whole");
+    assert!(rest.is_empty() && block.is_empty(), "output ends mid-frame");
     has_answered
 }
 
@@ -149,13 +149,13 @@ pub fn messages(bytes: &[u8]) -> Vec<Bytes> {
 
 /// Sends `input` to a connection on this thread, and returns everything that it writes.
 fn converse(input: &[u8], serve: impl AsyncFnOnce(Socket)) -> Vec<u8> {
-    /// Turns after the last chunk, for answers that come from other tasks.
+    /// Extra turns after the last chunk, for replies from other tasks.
     const IDLE_TURNS: usize = 4;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
-    runtime.expect("a runtime starts").block_on(async {
-        let (client, server) = UnixStream::pair().expect("a socket pair opens");
+    runtime.expect("failed to start the runtime").block_on(async {
+        let (client, server) = UnixStream::pair().expect("failed to create a socket pair");
         let mut serving = pin!(serve(Socket::Unix(server)));
         let mut output = Vec::new();
         for chunk in input.chunks(CHUNK_BYTES).chain([&[][..]; IDLE_TURNS]) {

@@ -1,9 +1,9 @@
-//! gRPC on a port that is open before its services may be called.
+//! Holds back gRPC calls until the member is ready.
 //!
-//! A member serves the pages for probes and metrics as soon as it runs, and gRPC once it has found its cluster. Balancers
-//! of gRPC clients prefer connections that are established, so a new connection is not answered at all for a moment:
-//! clients of a whole cluster go on with the other members, and a short restart costs nobody an error. Only then is it
-//! served, and its calls are refused after a moment as well, which keeps clients from asking in a busy loop.
+//! A member serves health and metrics pages immediately, but gRPC only after it has joined its cluster.
+//! Client load balancers prefer established connections, so a new connection is first left unanswered:
+//! clients keep using other members and a quick restart causes no errors. After that, calls are rejected with
+//! a delay, which prevents busy retry loops.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,18 +18,17 @@ use super::{
     Call, Code, Credit, Method, ReplySink, RequestStream, Service, Status, StreamSink, Turn,
 };
 
-/// How long a new connection waits for the gate before it is served with refusals.
+/// How long a new connection waits for the gate before its HTTP/2 handshake proceeds.
 const CONNECTION_WAIT: Duration = Duration::from_secs(3);
 
 /// How long a call waits for the gate before it is refused.
 const CALL_WAIT: Duration = Duration::from_secs(1);
 
-/// Official clients repeat a write, on another endpoint if they have one, only after an error with this text: it promises
-/// that nothing was carried out.
+/// Official clients retry a write only after exactly this error, which guarantees that it was not executed.
 /// Source: etcd v3.7.1 `client/v3/retry.go`, `isSafeRetryMutableRPC`.
 const REFUSAL: &str = "there is no connection available";
 
-/// Holds gRPC back until [`Gate::open`]. Clones are the same gate.
+/// Holds back gRPC calls until [`Gate::open`]. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub struct Gate(Arc<State>);
 
@@ -62,17 +61,16 @@ impl Gate {
     /// Waits until the gate is open; false if it still is not after `limit`.
     async fn opens_within(&self, limit: Duration) -> bool {
         let opened = self.0.opened.notified();
-        // Looked at after the future was made, which hears of everything since.
+        // Check the flag after creating the future, so that no notification is missed.
         self.is_open() || timeout(limit, opened).await.is_ok()
     }
 
-    /// The same for a new connection.
+    /// Returns whether the gate opened in time.
     pub(super) async fn opens_for_connection(&self) -> bool {
         self.opens_within(CONNECTION_WAIT).await
     }
 }
 
-/// A service behind a gate.
 struct Gated {
     service: Arc<dyn Service>,
     gate: Gate,
@@ -110,7 +108,7 @@ impl Service for Gated {
         }
         let gate = self.gate.clone();
         tokio::spawn(async move {
-            // A stream cannot be handed on later, but a client that opens it again meets an open gate then.
+            // A stream cannot be passed on later, but after this wait the client's retry may succeed.
             gate.opens_within(CALL_WAIT).await;
             replies.finish(Err(refusal()));
         });
@@ -118,7 +116,7 @@ impl Service for Gated {
     }
 }
 
-/// The requests of a stream that is refused.
+/// Discards all requests.
 struct Refused;
 
 impl RequestStream for Refused {

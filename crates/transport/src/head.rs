@@ -1,7 +1,6 @@
-//! The headers of a request, checked.
+//! Parses and validates HTTP/2 request headers.
 //!
-//! A client writes nearly the same headers with every request, so what they say is worked out once per block and
-//! kept with it (`http2`).
+//! Clients repeat nearly the same headers in every request, so `http2` caches the result per header block.
 //!
 //! Source of codes and texts: grpc-go `internal/transport/http2_server.go`, `operateHeaders`, and
 //! `internal/transport/http_util.go`.
@@ -18,13 +17,13 @@ use super::{Code, HttpRequest, HttpResponse, Metadata, Method, Status, answers};
 const TIMEOUT_DIGITS_MAX: usize = 8;
 const APPLICATION_GRPC: &[u8] = b"application/grpc";
 
-/// Statuses of HTTP.
+/// HTTP status codes.
 const OK: u16 = 200;
 const BAD_REQUEST: u16 = 400;
 const METHOD_NOT_ALLOWED: u16 = 405;
 const UNSUPPORTED_MEDIA_TYPE: u16 = 415;
 
-/// Headers that speak of one connection and have no place in HTTP/2. Source: RFC 9113, section 8.2.2.
+/// Forbidden in HTTP/2. Source: RFC 9113, section 8.2.2.
 const OF_CONNECTIONS: [&[u8]; 5] = [
     b"connection",
     b"proxy-connection",
@@ -33,20 +32,18 @@ const OF_CONNECTIONS: [&[u8]; 5] = [
     b"upgrade",
 ];
 
-/// What the headers of a request say.
+/// The result of parsing a request's headers.
 #[derive(Debug)]
 pub(super) enum Head {
-    /// They are none by the rules of HTTP/2.
+    /// Invalid HTTP/2.
     Malformed,
-    /// They are larger than allowed.
     TooLarge,
-    /// No call can be made of them.
+    /// Valid HTTP/2, but not an acceptable gRPC call.
     Refused(Refusal),
-    /// A call.
     Call(CallHead),
     /// A request for a page, on a connection that serves pages.
     Page(HttpRequest),
-    /// The same on a connection that does not, with its answer.
+    /// A request for a page on a gRPC-only connection, with the error response.
     NotGrpc(HttpResponse),
 }
 
@@ -57,18 +54,17 @@ impl Head {
     }
 }
 
-/// A call as its headers describe it.
 #[derive(Debug)]
 pub(super) struct CallHead {
     pub(super) index: usize,
     pub(super) method: Method,
-    /// How long the caller waits.
+    /// From `grpc-timeout`.
     pub(super) timeout: Option<Duration>,
     pub(super) metadata: Metadata,
     pub(super) uses_gzip: bool,
 }
 
-/// A request refused by its headers alone.
+/// The error for a request that is rejected because of its headers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Refusal {
     pub(super) http_status: u16,
@@ -76,7 +72,7 @@ pub(super) struct Refusal {
 }
 
 impl Refusal {
-    /// A refusal that gRPC clients understand as an ordinary failed call.
+    /// Uses HTTP status 200, so gRPC clients see an ordinary failed call.
     pub(super) fn of_call(status: Status) -> Self {
         Self {
             http_status: OK,
@@ -123,7 +119,7 @@ pub(super) fn read(fields: Fields, routes: &Routes, has_pages: bool) -> Head {
     }
 }
 
-/// A refusal with a body, since tools like `curl` show no gRPC status.
+/// Includes a body, because tools like `curl` do not show the gRPC status.
 fn explanation(refusal: &Refusal) -> HttpResponse {
     let text =
         "this connection serves only gRPC; pages need HTTP/1.1 or TLS, on a port that serves HTTP";
@@ -160,8 +156,8 @@ pub(super) fn are_trailers(fields: &Fields) -> bool {
         .all(|(name, value)| metadata::is_name(name) && metadata::is_value(value))
 }
 
-/// The fields of a request by their part in it. Nothing looks at the authority: etcdctl 3.4 sends a URL there, clients
-/// of 3.5.0 `#initially=[...]`, clients of unix sockets paths.
+/// Pseudo-headers and metadata. The authority is not validated: etcdctl 3.4 sends a URL, 3.5.0 clients send
+/// `#initially=[...]`, and Unix socket clients send a path.
 struct Parts {
     method: Vec<u8>,
     path: Vec<u8>,
@@ -170,7 +166,7 @@ struct Parts {
 }
 
 impl Parts {
-    /// `None`: a rule of HTTP/2 is broken. Source: RFC 9113, section 8.
+    /// Returns `None` if the headers are malformed. Source: RFC 9113, section 8.
     fn new(fields: Fields) -> Option<Self> {
         let (mut method, mut path, mut scheme, mut authority) = (None, None, None, None);
         let mut regular = 0;
@@ -215,7 +211,6 @@ impl Parts {
         self.metadata.bytes("content-type").unwrap_or_default()
     }
 
-    /// The request as HTTP/1 would have it.
     fn into_page(self) -> HttpRequest {
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
         let target = text(self.path);
@@ -234,7 +229,7 @@ impl Parts {
     }
 }
 
-/// Checks the headers of a request and returns how long its caller waits.
+/// Returns the call's timeout.
 ///
 /// # Errors
 /// The request is not gRPC, or its headers are malformed.
@@ -282,10 +277,10 @@ fn check(parts: &Parts) -> Result<Option<Duration>, Refusal> {
     Ok(timeout)
 }
 
-/// The moment until which the caller of a request that arrives now waits.
+/// Returns the deadline of a request that arrives now.
 ///
 /// # Errors
-/// It has passed: a call that nobody waits for must not run, since its caller takes it for one that failed.
+/// The deadline has already passed. The call must not run, because the client considers it failed.
 pub(super) fn deadline(timeout: Option<Duration>) -> Result<Option<Instant>, Status> {
     let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
     if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
@@ -297,7 +292,7 @@ pub(super) fn deadline(timeout: Option<Duration>) -> Result<Option<Instant>, Sta
 /// Returns whether the messages of a call may be compressed with gzip.
 ///
 /// # Errors
-/// The call names another compression.
+/// The call uses an unsupported compression.
 fn check_encoding(metadata: &Metadata) -> Result<bool, Refusal> {
     let encoding = metadata.bytes("grpc-encoding").unwrap_or_default();
     if matches!(encoding, b"" | b"identity" | b"gzip") {
@@ -359,7 +354,7 @@ fn parse_timeout(value: &[u8]) -> Result<Duration, String> {
     })
 }
 
-/// Encodes what may not stand in a header: all but printable ASCII, and the percent sign.
+/// Escapes `%` and everything except printable ASCII.
 pub(super) fn percent_encode(text: &str) -> std::borrow::Cow<'_, str> {
     let plain = |byte: u8| matches!(byte, b' '..=b'~') && byte != b'%';
     if text.bytes().all(plain) {
@@ -376,13 +371,13 @@ pub(super) fn percent_encode(text: &str) -> std::borrow::Cow<'_, str> {
     encoded.into()
 }
 
-/// The same with at most so many bytes: a longer text is cut off.
+/// Like [`percent_encode`], truncated to `bytes_max`.
 pub(super) fn percent_encode_within(text: &str, bytes_max: usize) -> std::borrow::Cow<'_, str> {
     let encoded = percent_encode(text);
     if encoded.len() <= bytes_max {
         return encoded;
     }
-    // An encoded byte takes three, and stays whole.
+    // Do not split a three-byte escape sequence.
     let last = encoded.as_bytes()[..bytes_max].iter().rev().take(2);
     let cut = last.enumerate().find(|(_, byte)| **byte == b'%');
     let end = cut.map_or(bytes_max, |(after, _)| bytes_max - after - 1);
@@ -412,7 +407,7 @@ mod tests {
         }
     }
 
-    /// A request with these fields after the usual first ones.
+    /// Parses `headers` preceded by the usual pseudo-headers.
     fn request(method: &str, headers: &[(&str, &str)]) -> Option<Parts> {
         let pseudo = [
             (":method", method),
@@ -624,11 +619,11 @@ mod tests {
         for (method, headers, expected) in cases {
             let parts = request(method, headers).unwrap();
             let refusal = check(&parts).err();
-            let seen = refusal.as_ref().map(|refusal| {
+            let actual = refusal.as_ref().map(|refusal| {
                 let status = &refusal.status;
                 (refusal.http_status, status.code(), status.message())
             });
-            assert_eq!(seen, *expected, "{method} {headers:?}");
+            assert_eq!(actual, *expected, "{method} {headers:?}");
         }
     }
 }

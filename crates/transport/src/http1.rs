@@ -23,7 +23,7 @@ use super::{Peer, websocket};
 /// Source: Go `net/http`, `DefaultMaxHeaderBytes` and what `initialReadLimitSize` adds.
 const HEAD_BYTES_MAX: usize = (1 << 20) + 4096;
 
-/// Most header lines of a request. More are answered with 431.
+/// Requests with more header lines get status 431.
 const HEADER_LINES_MAX: usize = 1000;
 
 /// Serves one connection until it ends or `shutdown` turns true and its request is answered.
@@ -67,7 +67,7 @@ pub(super) async fn serve(
         .serve_connection(TokioIo::new(io), answer)
         .with_upgrades();
     tokio::pin!(connection);
-    // A connection that breaks concerns its client alone, so its errors are not looked at.
+    // Connection errors affect only this client and are ignored.
     tokio::select! {
         biased;
         ended = connection.as_mut() => if ended.is_err() {
@@ -87,11 +87,10 @@ pub(super) async fn serve(
     }
 }
 
-/// Checks that a request says which host it is for: a request without one, or with two, may have been meant for
-/// somebody else.
+/// Requires exactly one valid `Host` header; otherwise the request may be meant for another server.
 ///
 /// # Errors
-/// The answer; the connection is closed after it.
+/// The response to send before closing the connection.
 /// Source: Go `net/http`, `conn.readRequest`, and `golang.org/x/net/http/httpguts`, `ValidHostHeader`.
 fn check_host<B>(request: &http::Request<B>) -> Result<(), HttpResponse> {
     let mut hosts = request.headers().get_all(HOST).iter();

@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 
-/// A body that comes in.
+/// An incoming HTTP body.
 pub struct HttpBody(Origin);
 
 enum Origin {
@@ -24,13 +24,13 @@ impl std::fmt::Debug for HttpBody {
     }
 }
 
-/// Why a body is not there as a whole.
+/// An error while reading a whole body.
 #[derive(Debug, thiserror::Error)]
 pub enum BodyError {
-    /// It is longer than allowed.
+    /// The body exceeds the limit.
     #[error("body is longer than {0} bytes")]
     TooLong(usize),
-    /// The connection broke before its end.
+    /// The connection failed before the body ended.
     #[error("body ended early: {0}")]
     Broken(#[from] io::Error),
 }
@@ -40,53 +40,53 @@ impl HttpBody {
         Self(Origin::Http1(body))
     }
 
-    /// A body that `pieces` produces.
-    pub fn from_pieces(pieces: impl BodyPieces) -> Self {
-        Self(Origin::Pieces(Box::new(pieces)))
+    /// Wraps a source of chunks.
+    pub fn from_pieces(chunks: impl BodyPieces) -> Self {
+        Self(Origin::Pieces(Box::new(chunks)))
     }
 
-    /// The next piece as it came; `None` at the end.
+    /// Returns the next chunk, or `None` at the end.
     ///
     /// # Errors
-    /// The connection broke, or what came is no HTTP.
+    /// The connection failed or the data is not valid HTTP.
     pub async fn piece(&mut self) -> io::Result<Option<Bytes>> {
         let body = match &mut self.0 {
             Origin::Http1(body) => body,
-            Origin::Pieces(pieces) => return Ok(poll_fn(|cx| pieces.poll_piece(cx)).await),
+            Origin::Pieces(chunks) => return Ok(poll_fn(|cx| chunks.poll_piece(cx)).await),
         };
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(io::Error::other)?;
-            // Anything else are trailers, which nobody needs.
-            if let Ok(piece) = frame.into_data()
-                && !piece.is_empty()
+            // Trailers are skipped.
+            if let Ok(chunk) = frame.into_data()
+                && !chunk.is_empty()
             {
-                return Ok(Some(piece));
+                return Ok(Some(chunk));
             }
         }
         Ok(None)
     }
 
-    /// All of it, at most `bytes_max` bytes.
+    /// Reads the whole body, which may have at most `bytes_max` bytes.
     ///
     /// # Errors
     /// See [`BodyError`].
     pub async fn whole(mut self, bytes_max: usize) -> Result<Bytes, BodyError> {
         let mut whole = BytesMut::new();
-        while let Some(piece) = self.piece().await? {
-            if whole.len() + piece.len() > bytes_max {
+        while let Some(chunk) = self.piece().await? {
+            if whole.len() + chunk.len() > bytes_max {
                 return Err(BodyError::TooLong(bytes_max));
             }
-            whole.extend_from_slice(&piece);
+            whole.extend_from_slice(&chunk);
         }
         Ok(whole.freeze())
     }
 }
 
-/// The body of an answer.
+/// The body of an outgoing response or request.
 pub enum AnswerBody {
-    /// All of it.
+    /// A complete body.
     Whole(Bytes),
-    /// Pieces, each sent as soon as it is there.
+    /// Chunks, each sent as soon as it is available.
     Pieces(Box<dyn BodyPieces>),
     /// No body: the connection continues as a WebSocket.
     WebSocket(WebSocketSession),
@@ -104,19 +104,19 @@ impl std::fmt::Debug for AnswerBody {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.write_str(match self {
             Self::Whole(_) => "Whole",
-            Self::Pieces(_) => "Pieces",
+            Self::Pieces(_) => "Chunked",
             Self::WebSocket(_) => "WebSocket",
         })
     }
 }
 
-/// Gives a body piece by piece. It is dropped when the connection ends.
+/// Produces a body chunk by chunk. Dropped when the connection ends.
 pub trait BodyPieces: Send + 'static {
-    /// The next piece, never empty; `None` at the end.
+    /// Polls for the next non-empty chunk; `None` ends the body.
     fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>>;
 }
 
-/// A body that goes out.
+/// Adapts an outgoing body to hyper.
 pub(super) struct OutgoingBody(Option<Source>);
 
 enum Source {
@@ -129,7 +129,7 @@ impl OutgoingBody {
         Self(match body {
             AnswerBody::Whole(bytes) if bytes.is_empty() => None,
             AnswerBody::Whole(bytes) => Some(Source::Whole(bytes)),
-            AnswerBody::Pieces(pieces) => Some(Source::Pieces(pieces)),
+            AnswerBody::Pieces(chunks) => Some(Source::Pieces(chunks)),
             AnswerBody::WebSocket(_) => None,
         })
     }
@@ -144,13 +144,13 @@ impl Body for OutgoingBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let this = self.get_mut();
-        if let Some(Source::Pieces(pieces)) = &mut this.0 {
-            return match pieces.poll_piece(cx) {
+        if let Some(Source::Pieces(chunks)) = &mut this.0 {
+            return match chunks.poll_piece(cx) {
                 Poll::Ready(None) => {
                     this.0 = None;
                     Poll::Ready(None)
                 }
-                Poll::Ready(Some(piece)) => Poll::Ready(Some(Ok(Frame::data(piece)))),
+                Poll::Ready(Some(chunk)) => Poll::Ready(Some(Ok(Frame::data(chunk)))),
                 Poll::Pending => Poll::Pending,
             };
         }

@@ -15,7 +15,7 @@ pub struct HttpRequest {
     pub method: String,
     /// Path, not decoded.
     pub path: String,
-    /// What follows `?`, not decoded; empty if there is none.
+    /// The raw query string without `?`; may be empty.
     pub query: String,
     /// Header lines, names in lower case. Values that are not text are left out.
     pub headers: Vec<(String, String)>,
@@ -47,7 +47,7 @@ impl HttpRequest {
     }
 }
 
-/// A whole answer. `Content-Length` and `Date` are added by the transport.
+/// A complete response. The transport adds `Content-Length` and `Date`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpResponse {
     /// Status code, such as 200.
@@ -58,10 +58,10 @@ pub struct HttpResponse {
     pub body: Bytes,
 }
 
-/// The answer to come.
+/// A future that yields a complete response.
 pub type HttpReply = Pin<Box<dyn Future<Output = HttpResponse> + Send>>;
 
-/// An answer whose body may come in pieces. `Content-Length` (or chunks) and `Date` are added by the transport.
+/// A response whose body may be streamed. The transport adds `Date` and `Content-Length` or chunked encoding.
 #[derive(Debug)]
 pub struct HttpAnswer {
     /// Status code, such as 200.
@@ -82,15 +82,15 @@ impl From<HttpResponse> for HttpAnswer {
     }
 }
 
-/// The answer to come, whose body may come in pieces.
+/// A future that yields a response whose body may be streamed.
 pub type HttpExchange = Pin<Box<dyn Future<Output = HttpAnswer> + Send>>;
 
-/// Answers the requests of one listener that are not gRPC.
+/// Handles the non-gRPC requests of one listener.
 pub trait HttpHandler: Send + Sync + 'static {
-    /// Answers one request.
+    /// Handles a request without reading its body.
     fn handle(&self, request: HttpRequest) -> HttpReply;
 
-    /// Answers one request that may have a body. Without an implementation the body is not read.
+    /// Handles a request that may have a body. The default implementation ignores the body.
     fn exchange(&self, request: HttpRequest, _body: HttpBody) -> HttpExchange {
         let reply = self.handle(request);
         Box::pin(async move { reply.await.into() })

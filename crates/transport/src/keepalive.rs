@@ -10,12 +10,12 @@ use tokio::time::{Instant, Sleep};
 
 use super::Settings;
 
-/// Pings a client that was silent for an interval and gives up when nothing comes in time.
+/// Pings an idle client and reports it as dead if it does not respond in time.
 ///
 /// The clock is read only when the timer fires, so a busy connection pays nothing; a client is found dead after at
-/// most two intervals and the time-out.
+/// most two intervals and the timeout.
 pub(super) struct Keepalive {
-    /// `None`: switched off.
+    /// `None` if keepalive is disabled.
     active: Option<Active>,
 }
 
@@ -23,11 +23,11 @@ struct Active {
     timer: Pin<Box<Sleep>>,
     interval: Duration,
     timeout: Duration,
-    /// Something arrived since the timer was set.
+    /// Data has arrived since the timer was set.
     heard: bool,
-    /// A ping is on its way and nothing arrived since.
+    /// A ping was sent and nothing has arrived since.
     waits: bool,
-    /// The timer wakes the task when it ends.
+    /// The task's waker is registered with the timer.
     armed: bool,
 }
 
@@ -50,17 +50,17 @@ impl Keepalive {
         }
     }
 
-    /// Ready: the client is dead. `heard` says whether it sent anything since the last call; `ping` asks it to.
+    /// `Ready` means that the client is dead. `received_data` covers the time since the last call.
     pub(super) fn poll(
         &mut self,
         cx: &mut Context<'_>,
-        heard: bool,
-        mut ping: impl FnMut(),
+        received_data: bool,
+        mut send_ping: impl FnMut(),
     ) -> Poll<()> {
         let Some(active) = &mut self.active else {
             return Poll::Pending;
         };
-        active.heard |= heard;
+        active.heard |= received_data;
         if active.heard && active.waits {
             active.waits = false;
             active.armed = false;
@@ -69,11 +69,11 @@ impl Keepalive {
                 .as_mut()
                 .reset(Instant::now() + active.interval);
         }
-        // To ask whether it has ended costs less than to ask it to wake the task, which it will anyway.
+        // Checking the timer is cheaper than registering the waker again.
         if active.armed && !active.timer.is_elapsed() {
             return Poll::Pending;
         }
-        // A task that has used up its budget would not be woken by the timer, and would not ask again.
+        // Without `unconstrained`, an exhausted tokio budget would leave the waker unregistered for good.
         while Pin::new(&mut unconstrained(active.timer.as_mut()))
             .poll(cx)
             .is_ready()
@@ -81,15 +81,15 @@ impl Keepalive {
             if active.waits {
                 return Poll::Ready(());
             }
-            let heard = std::mem::take(&mut active.heard);
-            let pause = if heard {
+            let received_data = std::mem::take(&mut active.heard);
+            let pause = if received_data {
                 active.interval
             } else {
                 active.timeout
             };
             active.timer.as_mut().reset(Instant::now() + pause);
-            if !heard {
-                ping();
+            if !received_data {
+                send_ping();
                 active.waits = true;
             }
         }

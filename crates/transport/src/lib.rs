@@ -1,27 +1,28 @@
-//! From bytes on a socket to calls, and from answers to bytes.
+//! The network layer: gRPC, HTTP/2, HTTP/1, WebSocket and TLS.
 //!
-//! Services see a [`Call`], the bytes of a message and a sink for the answer, never a type of what is below, so
-//! that this can be replaced. A port speaks gRPC and HTTP/1; the first bytes of a connection decide.
+//! Services see only a [`Call`], the message bytes and a sink for the reply, so the protocol code can be
+//! replaced. One port serves gRPC and HTTP/1; the first bytes of a connection select the protocol.
 //!
-//! A put on its way through:
+//! The path of a put:
 //!
-//! 1. The connection's task reads what the socket has into room that all connections of its thread share. `http2`
-//!    takes the frames (`frames`) and their headers (`hpack`, `head`), looks the path up (`routes`), and tells
-//!    `connection` of calls and data; mostly the request is whole in one piece (`framing`).
+//! 1. The connection's task reads into a per-thread buffer. `http2` parses frames (`frames`) and headers
+//!    (`hpack`, `head`), looks up the method (`routes`) and reports events to `connection`, which extracts
+//!    the message (`framing`).
 //! 2. [`Service::unary`] gets the message and a [`ReplySink`] and adds a command for the core thread to the [`Turn`].
 //!    After the last request of the turn, [`Service::end_turn`] sends all commands.
 //! 3. The core thread answers a batch of requests: each [`ReplySink::send`] adds to the connection's queue
 //!    (`completion`), the first of them wakes its task.
 //! 4. The task takes the whole queue, writes headers, messages and trailers into one outbox, and flushes once.
 //!
-//! A linearizable range differs in step 3: the core thread calls [`ReplySink::run`], and step 4 reads. A streaming
-//! call has a [`StreamSink`] with room in place of the one answer, and a [`RequestStream`] that hears of requests.
+//! A linearizable range differs in step 3: the core thread calls [`ReplySink::run`], and the read runs in
+//! step 4. A streaming call sends replies through a [`StreamSink`] and receives requests through a
+//! [`RequestStream`].
 //!
 //! Gateways and pages call the same services through a [`Caller`].
 //!
-//! What never happens here: a task, timer or channel per request; a write per answer; a queue without a bound that
-//! the client controls, but for the calls it may have in flight (`--max-concurrent-streams`); waiting in the task of
-//! a connection for anything but its socket.
+//! Design rules: no task, timer or channel per request; no write per reply; no unbounded queue that a client
+//! controls, except its in-flight calls (`--max-concurrent-streams`); and a connection's task waits only for
+//! its socket.
 
 pub mod answers;
 pub mod arena;

@@ -1,4 +1,4 @@
-//! Binding of sockets.
+//! Listening sockets.
 
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs};
@@ -11,7 +11,7 @@ use super::socket::Socket;
 use super::tcp::end_with_host;
 use super::{Address, HttpHandler, ListenerConfig, Service};
 
-/// Connections that may wait to be accepted. The kernel cuts it to `net.core.somaxconn`, which is what Go uses.
+/// The kernel caps this at `net.core.somaxconn`, the value that Go uses.
 const BACKLOG: u32 = 4096;
 
 /// A bound socket. Connections wait in its backlog until a [`Server`](super::Server) accepts them.
@@ -30,16 +30,16 @@ struct SocketFile(PathBuf);
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        // Somebody may have removed it already; nothing depends on it.
+        // The file may already be gone.
         let _ = std::fs::remove_file(&self.0);
     }
 }
 
 impl Listener {
-    /// Binds the socket. A file left behind at a unix address is removed first. Needs a tokio runtime around it.
+    /// Binds the socket, first removing a stale Unix socket file. Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// Those of the operating system, and a host that does not resolve.
+    /// Name resolution or binding fails.
     pub fn bind(config: ListenerConfig) -> io::Result<Self> {
         let bound = match &config.address {
             Address::Tcp(address) => {
@@ -55,7 +55,7 @@ impl Listener {
         Ok(Self { bound, config })
     }
 
-    /// Says what the socket offers from the start of the server on.
+    /// Sets the gRPC service and HTTP handler to use once the server starts.
     pub fn offer(&mut self, service: Option<Arc<dyn Service>>, http: Option<Arc<dyn HttpHandler>>) {
         self.config.service = service;
         self.config.http = http;
@@ -90,7 +90,7 @@ impl Listener {
         match &self.bound {
             ListeningSocket::Tcp(listener) => {
                 let (stream, address) = listener.accept().await?;
-                // Answers leave in one write per turn; waiting for more would only delay them.
+                // Replies are already batched per turn, so Nagle's algorithm would only add latency.
                 stream.set_nodelay(true)?;
                 Ok((Socket::Tcp(stream), address.to_string()))
             }
@@ -111,9 +111,9 @@ impl std::fmt::Debug for Listener {
     }
 }
 
-/// A wildcard address takes IPv6 and IPv4 with one socket, as Go does; elsewhere IPv4 is preferred.
+/// As in Go, a wildcard address gets a dual-stack socket. Otherwise IPv4 is preferred.
 fn bind_tcp(address: &str, reuse_port: bool) -> io::Result<TcpListener> {
-    // Go writes a wildcard host as nothing.
+    // In Go, an empty host means the wildcard address.
     let full = if address.starts_with(':') {
         format!("0.0.0.0{address}")
     } else {

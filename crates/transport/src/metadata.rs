@@ -1,4 +1,4 @@
-//! The key-value pairs a client sends beside its message.
+//! gRPC request metadata.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ pub struct Metadata {
 pub(super) struct MalformedBinary<'a> {
     pub(super) name: &'a [u8],
     pub(super) value: &'a [u8],
-    /// Where in the value the first wrong byte is.
+    /// Offset of the first invalid byte in the value.
     pub(super) position: usize,
 }
 
@@ -30,8 +30,7 @@ impl Metadata {
         }
     }
 
-    /// Metadata made of pairs, for calls that start inside the server and for tests. Pairs whose key or value
-    /// HTTP cannot carry are left out.
+    /// Builds metadata for in-process calls and tests. Pairs that are invalid as HTTP headers are skipped.
     #[must_use]
     pub fn from_pairs(pairs: &[(&str, &str)]) -> Self {
         let valid = pairs

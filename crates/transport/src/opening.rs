@@ -14,7 +14,7 @@ use super::{Side, TlsServer};
 /// Opens the connections of one port.
 pub(super) struct Opener {
     pub(super) tls: Option<Arc<TlsServer>>,
-    /// Whether plaintext connections are accepted beside TLS.
+    /// Whether plaintext connections are accepted in addition to TLS.
     pub(super) takes_plain: bool,
     /// Whether the port serves gRPC, and so HTTP/2.
     pub(super) serves_http2: bool,
@@ -80,10 +80,10 @@ impl Opener {
     async fn sniff(&self, mut socket: Socket, address: &str) -> Option<OpenedConnection> {
         let (protocol, first) = match timeout(self.sniff_timeout, sniff::sniff(&mut socket)).await {
             Ok(Ok(Some(sniffed))) => sniffed,
-            // Load balancers check in this way whether a port is open, so it is not logged.
+            // Not logged: load balancer health checks connect and close like this.
             Ok(Ok(None) | Err(_)) => return None,
             Err(_) => {
-                self.reject(address, "no request arrived in time");
+                self.reject(address, "timed out waiting for the first request");
                 return None;
             }
         };
@@ -97,7 +97,6 @@ impl Opener {
         })
     }
 
-    /// Logs why a connection was rejected.
     pub(super) fn reject(&self, address: &str, error: &str) {
         tracing::warn!(
             "remote-addr" = address,
@@ -113,11 +112,11 @@ impl Opener {
             server_name,
             names,
             error,
-            left,
+            left: client_closed,
         } = rejection;
         let side = self.side.name();
-        // Load balancers look whether a port is open in just this way.
-        if *left {
+        // Load balancer health checks connect and close like this.
+        if *client_closed {
             tracing::debug!(
                 "remote-addr" = address,
                 "server-name" = server_name,

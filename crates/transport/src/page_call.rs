@@ -127,12 +127,12 @@ impl Shared {
         self.completions.push(Completion::Page { stream, event });
     }
 
-    async fn respond(&self, answer: HttpAnswer, is_head: bool) {
+    async fn respond(&self, response: HttpAnswer, is_head: bool) {
         let HttpAnswer {
             status,
             mut headers,
             body,
-        } = answer;
+        } = response;
         headers.retain(|(_, value)| is_value(value.as_bytes()));
         headers.push(("date", fmt_http_date(SystemTime::now())));
         let body = match body {
@@ -140,9 +140,9 @@ impl Shared {
                 headers.push(("content-length", body.len().to_string()));
                 if is_head { Bytes::new() } else { body }
             }
-            AnswerBody::Pieces(pieces) if !is_head => {
+            AnswerBody::Pieces(chunks) if !is_head => {
                 self.report(PageEvent::Head { status, headers });
-                return self.send_chunks(pieces).await;
+                return self.send_chunks(chunks).await;
             }
             AnswerBody::Pieces(_) | AnswerBody::WebSocket(_) => Bytes::new(),
         };
@@ -153,8 +153,8 @@ impl Shared {
         }));
     }
 
-    async fn send_chunks(&self, mut pieces: Box<dyn BodyPieces>) {
-        while let Some(data) = poll_fn(|cx| pieces.poll_piece(cx)).await {
+    async fn send_chunks(&self, mut chunks: Box<dyn BodyPieces>) {
+        while let Some(data) = poll_fn(|cx| chunks.poll_piece(cx)).await {
             let (unsent, sent) = oneshot::channel();
             self.report(PageEvent::Chunk { data, unsent });
             // The sender is only ever dropped.

@@ -1,18 +1,18 @@
-//! How often a client may ping.
+//! Rate limit for client pings.
 
 use std::time::{Duration, Instant};
 
-/// Least time between pings of a client without open calls. Source: grpc-go `internal/transport/http2_server.go`,
-/// `defaultPingTimeout`.
+/// Minimum ping interval for a client without open calls.
+/// Source: grpc-go `internal/transport/http2_server.go`, `defaultPingTimeout`.
 const IDLE_PING_INTERVAL: Duration = Duration::from_secs(2 * 60 * 60);
 
 /// Pings that may come too early before the connection is closed. Source: as above, `maxPingStrikes`.
 const PING_STRIKES_MAX: u32 = 2;
 
-/// Counts the pings of one client that come too early. Anything the server writes forgives them, since clients
-/// measure bandwidth with a ping after data.
+/// Counts a client's early pings. Any response resets the count, because clients ping after receiving data to
+/// estimate bandwidth.
 pub(super) struct PingGuard {
-    /// Zero: pings are not policed.
+    /// Zero disables the limit.
     min_time: Duration,
     last: Option<Instant>,
     strikes: u32,
@@ -34,7 +34,7 @@ impl PingGuard {
         self.forgiven = true;
     }
 
-    /// A ping arrived. Returns whether the client is to be sent away.
+    /// Returns whether the client must be disconnected.
     pub(super) fn ping(&mut self, now: Instant, calls_open: bool) -> bool {
         if self.min_time.is_zero() {
             return false;
@@ -61,17 +61,17 @@ mod tests {
 
     use super::PingGuard;
 
-    /// Pings at `seconds`; returns the place of the one that closes the connection.
+    /// Pings at `seconds` and returns the index of the ping that closes the connection.
     fn check(
         min_seconds: u64,
         calls_open: bool,
-        forgive_before: &[usize],
+        respond_before: &[usize],
         seconds: &[u64],
     ) -> Option<usize> {
         let mut guard = PingGuard::new(Duration::from_secs(min_seconds));
         let start = Instant::now();
-        seconds.iter().enumerate().position(|(place, second)| {
-            if forgive_before.contains(&place) {
+        seconds.iter().enumerate().position(|(index, second)| {
+            if respond_before.contains(&index) {
                 guard.forgive();
             }
             guard.ping(start + Duration::from_secs(*second), calls_open)

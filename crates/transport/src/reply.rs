@@ -1,4 +1,4 @@
-//! The answer to a unary call, given from any thread.
+//! Replies to unary calls, from any thread.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -8,50 +8,48 @@ use tokio::sync::oneshot;
 use super::completion::{Completion, Completions};
 use super::{Body, Code, Status};
 
-/// Where the answer to a call goes. The sink owns this alone: a call has no memory that it shares with its connection.
+/// Owned by the sink, so a call needs no allocation shared with its connection.
 struct Destination {
     stream: u32,
     completions: Arc<Completions>,
     deadline: Option<Instant>,
-    /// As of the moment when the call was given to the service, in the task of its connection.
+    /// Whether the connection was within its limit of unsent replies when it dispatched the call.
     has_room: bool,
 }
 
-/// Takes the one answer to a unary call. A sink that is dropped unanswered answers Internal.
+/// Sends the reply to a unary call. Dropping it unused fails the call with `Internal`.
 ///
-/// The reply goes to a task: that of the connection, or the one that waits in [`Caller::call`](super::Caller::call).
-/// Answering costs a push into its queue and at most one wake-up per batch of answers; it never blocks
-/// and never runs code of the transport.
+/// The reply is queued for the connection's task, or the task waiting in
+/// [`Caller::call`](super::Caller::call). Sending never blocks and causes at most one wake-up per batch.
 pub struct ReplySink {
     /// `None` once the call is answered.
     destination: Option<Destination>,
 }
 
 impl ReplySink {
-    /// `has_room`: answers that were given before do not fill what may wait for the client.
     pub(super) fn new(
         stream: u32,
         completions: Arc<Completions>,
         deadline: Option<Instant>,
-        has_room: bool,
+        has_capacity: bool,
     ) -> Self {
         Self {
             destination: Some(Destination {
                 stream,
                 completions,
                 deadline,
-                has_room,
+                has_room: has_capacity,
             }),
         }
     }
 
-    /// Answers the call.
+    /// Sends the reply.
     pub fn send(mut self, result: Result<Body, Status>) {
         self.answer(result);
     }
 
-    /// Answers the call with what `work` returns. `work` runs in the task of the caller, not here: this is how
-    /// a read leaves the core thread once its read index is confirmed. It is skipped when the caller is gone.
+    /// Runs `work` in the caller's task and replies with its result. This moves a read off the core thread
+    /// once its read index is confirmed. `work` is skipped if the call was canceled.
     pub fn run(mut self, work: impl FnOnce() -> Result<Body, Status> + Send + 'static) {
         if let Some(caller) = self.destination.take() {
             caller.completions.push(Completion::Run {
@@ -61,28 +59,27 @@ impl ReplySink {
         }
     }
 
-    /// Answers the call with what `work` returns. For calls of [`Service::unary`](super::Service::unary) itself, and
-    /// for short work: it runs at once, in the task of the caller, unless the client has not taken what waits for
-    /// it; then it waits as in [`ReplySink::run`].
+    /// Runs `work` now and replies with its result, or falls back to [`ReplySink::run`] if the client has too
+    /// many unread replies. Use only for short work, directly in [`Service::unary`](super::Service::unary).
     pub fn run_here(mut self, work: impl FnOnce() -> Result<Body, Status> + Send + 'static) {
         match &self.destination {
             Some(caller) if caller.has_room => {
                 let result = work();
-                let made = result.as_ref().map_or(0, Body::written_bytes);
-                caller.completions.made(made);
+                let reply_bytes = result.as_ref().map_or(0, Body::written_bytes);
+                caller.completions.made(reply_bytes);
                 self.answer(result);
             }
             _ => self.run(work),
         }
     }
 
-    /// Ends when nobody waits for the answer any more: the caller cancelled, the deadline was answered, or the
-    /// connection is gone. For work that waits and is not wanted then; asking costs a message to its task.
+    /// Resolves when the call is canceled, its deadline expires or its connection closes. Costs one message
+    /// to the caller's task.
     pub fn closed(&self) -> impl Future<Output = ()> + Send + 'static {
-        let (kept, gone) = oneshot::channel::<()>();
-        self.observe(move |_| drop(kept));
+        let (sender, receiver) = oneshot::channel::<()>();
+        self.observe(move |_| drop(sender));
         // Nothing is ever sent.
-        async move { _ = gone.await }
+        async move { _ = receiver.await }
     }
 
     /// Calls `observer` with the result that the caller gets, which may be an expired deadline. If the call is canceled or
@@ -96,7 +93,7 @@ impl ReplySink {
         }
     }
 
-    /// When the caller gives up. `None`: never. The transport itself answers DeadlineExceeded then.
+    /// The call's deadline, if any. The transport enforces it.
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
         self.destination.as_ref()?.deadline
@@ -116,7 +113,7 @@ impl Drop for ReplySink {
     fn drop(&mut self) {
         self.answer(Err(Status::new(
             Code::Internal,
-            "the server dropped the call without an answer",
+            "the server dropped the call without a reply",
         )));
     }
 }

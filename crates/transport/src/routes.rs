@@ -1,4 +1,4 @@
-//! From the path of a request to a method.
+//! Maps request paths to gRPC methods.
 
 use std::collections::{HashMap, HashSet};
 
@@ -26,7 +26,7 @@ impl Routes {
         }
     }
 
-    /// The method at `path` and its place in the table.
+    /// Returns the method at `path` and its index.
     ///
     /// # Errors
     /// Unimplemented with the text of the gRPC library. Source: grpc-go `server.go`, `handleStream`.

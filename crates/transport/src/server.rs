@@ -1,4 +1,4 @@
-//! Accepting connections, and ending them.
+//! Accepts connections and shuts them down.
 
 use std::future::{Future, poll_fn};
 use std::io;
@@ -22,7 +22,7 @@ use super::{Gate, HttpHandler, Listener, Peer, Service, Settings, http1};
 /// Pause after a failed accept, so that a lack of file descriptors does not turn into a busy loop.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Time a client gets to read the last words of a connection before it is closed.
+/// How long a client has to read the final frames before the socket is closed.
 const LINGER: Duration = Duration::from_millis(500);
 
 /// The running listeners and their connections.
@@ -33,10 +33,10 @@ pub struct Server {
     drain_timeout: Duration,
 }
 
-/// What the connections of one listener share.
+/// Shared by all connections of a listener.
 struct Endpoint {
     grpc: Option<Arc<Shared>>,
-    /// The same for connections that come before gRPC is served.
+    /// Used for connections that arrive before the gate opens.
     gated: Option<(Gate, Arc<Shared>)>,
     http: Option<Arc<dyn HttpHandler>>,
     opener: Opener,
@@ -60,7 +60,7 @@ impl Endpoint {
 }
 
 impl Server {
-    /// Starts accepting on all listeners. Needs a tokio runtime around it.
+    /// Starts accepting on all listeners. Must be called within a tokio runtime.
     #[must_use]
     pub fn start(listeners: Vec<Listener>, settings: Settings) -> Self {
         let (stop, stopped) = watch::channel(false);
@@ -102,8 +102,8 @@ impl Server {
         }
     }
 
-    /// Stops accepting, tells every connection to go away, waits for calls in flight at most
-    /// [`Settings::drain_timeout`] and cuts what is left.
+    /// Stops accepting, waits up to [`Settings::drain_timeout`] for in-flight calls, then closes all
+    /// connections.
     pub async fn shutdown(mut self) {
         self.stop.send_replace(true);
         let drained = async { while self.accepting.join_next().await.is_some() {} };
@@ -111,36 +111,36 @@ impl Server {
             .await
             .is_err()
         {
-            // Connections live in the accepting tasks' sets, so this cuts them as well.
+            // The accept tasks own the connection tasks, so this aborts those too.
             self.accepting.shutdown().await;
         }
     }
 }
 
-/// Accepts until the server stops, then waits for the connections. Dropping it cuts them.
+/// Accepts until the server stops, then waits for the connections. Dropping the future aborts them.
 async fn accept_all(listener: Listener, endpoint: Arc<Endpoint>) {
-    let places = endpoint
+    let permits = endpoint
         .settings
         .max_connections
         .min(Semaphore::MAX_PERMITS);
-    let places = Arc::new(Semaphore::new(places));
+    let permits = Arc::new(Semaphore::new(permits));
     let mut connections = JoinSet::new();
     let mut stop = endpoint.stop.clone();
     loop {
         let accepted = async {
-            let place = Arc::clone(&places).acquire_owned().await;
-            (place, listener.accept().await)
+            let permit = Arc::clone(&permits).acquire_owned().await;
+            (permit, listener.accept().await)
         };
         tokio::select! {
             biased;
             () = stopped(&mut stop) => break,
             Some(_) = connections.join_next() => {}
-            (place, accepted) = accepted => match accepted {
+            (permit, accepted) = accepted => match accepted {
                 Ok((socket, address)) => {
                     let endpoint = Arc::clone(&endpoint);
                     connections.spawn(async move {
                         serve(socket, address, &endpoint).await;
-                        drop(place);
+                        drop(permit);
                     });
                 }
                 Err(error) => {
@@ -154,7 +154,6 @@ async fn accept_all(listener: Listener, endpoint: Arc<Endpoint>) {
     while connections.join_next().await.is_some() {}
 }
 
-/// Finds out what a connection speaks and serves it.
 async fn serve(socket: Socket, address: String, endpoint: &Endpoint) {
     let mut stop = endpoint.stop.clone();
     let opened = tokio::select! {
@@ -187,7 +186,7 @@ async fn serve(socket: Socket, address: String, endpoint: &Endpoint) {
             let pages = pages.clone().filter(|_| is_secure);
             let connection = Connection::new(socket, &first, Arc::clone(shared), peer, pages);
             drop(first);
-            // In boxes of their own, so that a connection holds the state of one protocol and no sniffing buffer.
+            // Boxed so that the task is not sized for both protocols and the sniffing buffer.
             Box::pin(serve_http2(
                 connection,
                 endpoint.settings.sniff_timeout,
@@ -227,26 +226,26 @@ async fn serve_http2(
         connection.start_shutdown();
         (&mut connection).await;
     }
-    // A socket closed with unread bytes takes the last frames with it; so the client is heard out for a moment.
+    // Closing a socket with unread input sends a TCP reset, which could discard our final frames.
     let _ = tokio::time::timeout(LINGER, linger(connection.end())).await;
 }
 
-/// Serves a connection until it is over, or the server stops: then `true`.
+/// Returns `true` if the server is stopping, `false` if the connection has ended.
 async fn serve_until_stopped(connection: &mut Connection, stop: watch::Receiver<bool>) -> bool {
-    let mut listening = stop.clone();
-    // Asked once, so it must not be put off for a budget that is used up.
-    let mut stops = std::pin::pin!(tokio::task::unconstrained(stopped(&mut listening)));
-    let mut listens = false;
+    let mut receiver = stop.clone();
+    // Polled only once, so an exhausted tokio budget must not skip the waker registration.
+    let mut stop_signal = std::pin::pin!(tokio::task::unconstrained(stopped(&mut receiver)));
+    let mut waker_registered = false;
     poll_fn(|cx| {
         if Pin::new(&mut *connection).poll(cx).is_ready() {
             return Poll::Ready(false);
         }
-        // Whoever listens once is woken. To listen again takes a lock that connections share, to look takes none.
-        if listens && !stop.has_changed().unwrap_or(true) {
+        // Polling again would take a lock shared by all connections; `has_changed` is lock-free.
+        if waker_registered && !stop.has_changed().unwrap_or(true) {
             return Poll::Pending;
         }
-        listens = true;
-        stops.as_mut().poll(cx).map(|()| true)
+        waker_registered = true;
+        stop_signal.as_mut().poll(cx).map(|()| true)
     })
     .await
 }

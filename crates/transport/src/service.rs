@@ -1,4 +1,4 @@
-//! What a service is to the transport, and what a call is to a service.
+//! The interface between the transport and gRPC services.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -13,51 +13,51 @@ use super::{Code, Credit, Metadata, Method, Peer, ReplySink, StreamSink, Turn};
 pub struct Call {
     /// The method called.
     pub method: Method,
-    /// Its place in [`Service::methods`], for table look-ups.
+    /// The method's index in [`Service::methods`].
     pub index: usize,
-    /// What the client sent beside the message.
+    /// The request metadata.
     pub metadata: Metadata,
-    /// When the caller gives up; the transport answers DeadlineExceeded then. `None`: never.
+    /// The call's deadline, if any. The transport enforces it.
     pub deadline: Option<Instant>,
-    /// Who calls; shared by all calls of a connection.
+    /// The client, shared by all calls of a connection.
     pub peer: Arc<Peer>,
 }
 
-/// Everything that one gRPC port offers.
+/// The gRPC methods served on one port.
 ///
-/// Both calls run in the task of a connection, together with all its other calls: they hand the work on and return
-/// at once. Answers are given through the sinks, then or later, from any thread.
+/// The handlers run in the connection's task and must not block. They may reply through the sink at any time,
+/// from any thread.
 pub trait Service: Send + Sync + 'static {
     /// The methods, in an order that never changes. Paths are unique.
     fn methods(&self) -> &[Method];
 
-    /// A unary call with its whole request.
+    /// Handles a unary call.
     fn unary(&self, turn: &mut Turn, call: Call, message: Bytes, reply: ReplySink);
 
-    /// A streaming call of any kind begins. The transport drives what is returned.
+    /// Starts a streaming call and returns the handler for its requests.
     fn stream(&self, call: Call, replies: StreamSink) -> Box<dyn RequestStream>;
 
     /// Does the work that the calls of a turn have collected.
     fn end_turn(&self, _turn: &mut Turn) {}
 }
 
-/// The requests of one streaming call and the news about it, told by the task of the connection, one at a time.
-/// As in [`Service`], every method returns at once.
+/// Callbacks for one streaming call. They run in the connection's task and must not block.
 pub trait RequestStream: Send {
-    /// A request arrived. The transport hands over at most
-    /// [`STREAM_REQUESTS_MAX`](super::STREAM_REQUESTS_MAX) whose credit is not dropped yet.
+    /// Handles a request. Delivery pauses while [`STREAM_REQUESTS_MAX`](super::STREAM_REQUESTS_MAX) permits
+    /// are held.
     fn message(&mut self, turn: &mut Turn, message: Bytes, credit: Credit);
 
-    /// The client will send no more; it still reads. A server stream gets exactly one message, then this.
+    /// The client has finished sending but still reads. A server-streaming call gets this after its only
+    /// request.
     fn finished(&mut self, turn: &mut Turn);
 
-    /// The stream had no room and has some again.
+    /// The reply queue has capacity again.
     fn room(&mut self);
 
-    /// Reports the final status code, right before [`closed`](Self::closed).
+    /// Reports the final status code just before the stream closes.
     fn ended_with(&mut self, _code: Code) {}
 
-    /// The stream is over, for whatever reason, even one given by the service itself. Always the last call.
+    /// The stream has closed, for any reason. Always the last callback.
     fn closed(&mut self);
 }
 

@@ -1,4 +1,4 @@
-//! What a new connection speaks, told from its first bytes.
+//! Detects the protocol of a connection from its first bytes.
 
 use std::future::poll_fn;
 use std::io;
@@ -9,7 +9,6 @@ use tokio::io::ReadBuf;
 use super::frames::{PREFACE, SETTINGS};
 use super::socket::Socket;
 
-/// Bytes read to find out.
 const SNIFF_BYTES: usize = 1024;
 
 /// Where a frame header holds the type of the frame.
@@ -18,24 +17,21 @@ const FRAME_KIND_OFFSET: usize = 3;
 /// Longest method name of an HTTP/1 request.
 const METHOD_BYTES_MAX: usize = 32;
 
-/// What a connection speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Protocol {
     /// HTTP/2 with prior knowledge: gRPC.
     Http2,
-    /// HTTP/1.
     Http1,
     /// A TLS handshake on a port without TLS.
     Tls,
-    /// Nothing known.
     Unknown,
 }
 
-/// Judges the first bytes of a connection. `None`: more are needed.
+/// Returns `None` if more bytes are needed.
 pub(super) fn judge(bytes: &[u8]) -> Option<Protocol> {
     let known = bytes.len().min(PREFACE.len());
     if bytes[..known] == PREFACE[..known] {
-        // A client's preface includes its first SETTINGS frame; one that stops before it is not let in.
+        // The client preface must include a SETTINGS frame.
         let settings = bytes.get(PREFACE.len() + FRAME_KIND_OFFSET)?;
         let valid = *settings == SETTINGS;
         return Some(if valid {
@@ -64,15 +60,15 @@ fn lacks_version(bytes: &[u8]) -> bool {
     end.is_some_and(|end| !bytes[..end].windows(6).any(|part| part == b" HTTP/"))
 }
 
-/// Reads until the protocol shows. Returns it with the bytes read; `None` if the client leaves before.
+/// Returns the protocol and the bytes read, or `None` if the client closes the connection first.
 ///
 /// # Errors
-/// Those of the socket.
+/// Reading from the socket fails.
 pub(super) async fn sniff(socket: &mut Socket) -> io::Result<Option<(Protocol, Bytes)>> {
     let mut bytes = Vec::new();
     loop {
-        let mut piece = [0; SNIFF_BYTES];
-        let mut buffer = ReadBuf::new(&mut piece);
+        let mut chunk = [0; SNIFF_BYTES];
+        let mut buffer = ReadBuf::new(&mut chunk);
         poll_fn(|cx| socket.poll_read(cx, &mut buffer)).await?;
         if buffer.filled().is_empty() {
             return Ok(None);

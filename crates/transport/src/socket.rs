@@ -15,7 +15,7 @@ use crate::tls::RevocationCheck;
 pub(super) enum Socket {
     Tcp(TcpStream),
     Unix(UnixStream),
-    /// One of the others, behind a handshake.
+    /// TLS over TCP or a Unix socket.
     Tls(Box<TlsSocket>),
 }
 
@@ -37,7 +37,6 @@ impl TlsSocket {
 }
 
 impl Socket {
-    /// Reads what is there into `buffer`.
     pub(super) fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
@@ -50,7 +49,6 @@ impl Socket {
         }
     }
 
-    /// Writes some of `bytes` and returns how many.
     pub(super) fn poll_write(
         &mut self,
         cx: &mut Context<'_>,
@@ -63,7 +61,7 @@ impl Socket {
         }
     }
 
-    /// Sends what was written. Only TLS holds anything back: the end of a record that the socket had no room for.
+    /// Only TLS buffers output: the part of a record that did not fit the socket buffer.
     pub(super) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Self::Tcp(_) | Self::Unix(_) => Poll::Ready(Ok(())),
@@ -71,7 +69,7 @@ impl Socket {
         }
     }
 
-    /// Ends the writing half.
+    /// Shuts down the write half.
     pub(super) fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Self::Tcp(stream) => Pin::new(stream).poll_shutdown(cx),
@@ -81,7 +79,7 @@ impl Socket {
     }
 }
 
-/// A connection whose first bytes have been read already.
+/// A socket that first replays the bytes consumed by protocol detection.
 pub(super) struct Rewound {
     pub(super) first: Bytes,
     pub(super) socket: Socket,
@@ -101,7 +99,7 @@ impl AsyncRead for Rewound {
         buffer.put_slice(&this.first[..taken]);
         this.first.advance(taken);
         if this.first.is_empty() {
-            // Gives the memory back, which an advanced handle still holds.
+            // Free the allocation, which an empty `Bytes` still holds.
             this.first = Bytes::new();
         }
         Poll::Ready(Ok(()))

@@ -1,10 +1,10 @@
-//! The outcome of a call as gRPC knows it: a code and a message.
+//! gRPC error status.
 
 use std::borrow::Cow;
 
 use kvorum_metrics::Code;
 
-/// A failed call: the code and the text that clients recognise errors by.
+/// A gRPC error. Clients recognize errors by both code and message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {message}", code.name())]
 pub struct Status {
@@ -22,13 +22,13 @@ impl Status {
         }
     }
 
-    /// The answer to a call whose deadline passed.
+    /// The error for a call whose deadline has passed.
     #[must_use]
     pub fn deadline_exceeded() -> Self {
         Self::new(Code::DeadlineExceeded, "context deadline exceeded")
     }
 
-    /// The answer to a call that its caller cancelled.
+    /// The error for a canceled call.
     #[must_use]
     pub fn canceled() -> Self {
         Self::new(Code::Canceled, "context canceled")

@@ -1,9 +1,8 @@
-//! Streaming calls: replies given from any thread, with a bound on what waits for a slow reader.
+//! Reply queues of streaming calls, with backpressure for slow readers.
 //!
-//! A [`StreamSink`] owns a queue of replies that HTTP/2 flow control has not let out yet. The queue never refuses a
-//! message, but [`StreamSink::room`] says how much it wants: a service sends no more than that and waits for
-//! [`RequestStream::room`](super::RequestStream::room). So a client that opens a watch and never reads costs at most
-//! [`STREAM_QUEUED_BYTES_MAX`] and one message.
+//! A [`StreamSink`] never rejects a reply. Instead, the service stays within [`StreamSink::room`] and then
+//! waits for [`RequestStream::room`](super::RequestStream::room). So a client that opens a watch and never
+//! reads costs at most [`STREAM_QUEUED_BYTES_MAX`] plus one message.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -14,19 +13,19 @@ use std::time::Instant;
 use super::completion::{Completion, Completions};
 use super::{Body, Code, Status};
 
-/// Bytes of replies that may wait for one stream before it has no room.
+/// Capacity of a stream's reply queue, in bytes.
 pub const STREAM_QUEUED_BYTES_MAX: usize = 1024 * 1024;
 
-/// Bytes of replies that may wait for one stream in memory that they share with others; those behind them are copied.
+/// Once this many bytes are queued, further replies are copied out of the arena.
 const SHARED_QUEUED_BYTES_MAX: usize = 4 * 1024;
 
-/// Replies that may wait for one stream before it has no room.
+/// Capacity of a stream's reply queue, in messages.
 pub const STREAM_QUEUED_MESSAGES_MAX: usize = 1024;
 
-/// Requests of one stream that may be worked on at once; beyond it the transport stops reading the stream.
+/// Maximum requests in progress per stream. At this limit the transport stops reading the stream.
 pub const STREAM_REQUESTS_MAX: usize = 128;
 
-/// What a stream still takes. No room at all is both numbers 0.
+/// Free space in a stream's reply queue. Both fields are 0 when it is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Capacity {
     /// Bytes of encoded messages; one message may overshoot it.
@@ -43,7 +42,7 @@ impl Capacity {
     }
 }
 
-/// What the connection, the sink and the credits of one streaming call share.
+/// Shared by the connection, the sinks and the request permits of one streaming call.
 pub(super) struct StreamState {
     stream: u32,
     completions: Arc<Completions>,
@@ -58,25 +57,24 @@ struct ReplyQueue {
     messages: VecDeque<Body>,
     bytes: usize,
     finished: Option<Result<(), Status>>,
-    /// A poll of this stream is queued already.
     signalled: bool,
-    /// The service met a full queue and is to be told when room returns.
+    /// The service found the queue full and must be notified when it drains.
     starved: bool,
 }
 
 impl ReplyQueue {
     fn room(&self) -> Capacity {
-        let room = Capacity {
+        let capacity = Capacity {
             bytes: STREAM_QUEUED_BYTES_MAX.saturating_sub(self.bytes),
             messages: STREAM_QUEUED_MESSAGES_MAX.saturating_sub(self.messages.len()),
         };
-        if room.is_empty() {
+        if capacity.is_empty() {
             return Capacity {
                 bytes: 0,
                 messages: 0,
             };
         }
-        room
+        capacity
     }
 }
 
@@ -141,7 +139,7 @@ impl StreamState {
         }
     }
 
-    /// Whether the service waits for room and half of the queue is free again. Clears the wish.
+    /// Returns `true` once if the service is waiting for capacity and half of the queue is free.
     pub(super) fn take_room_returned(&self) -> bool {
         let mut outbox = self.lock();
         let returned = outbox.starved
@@ -161,12 +159,11 @@ impl StreamState {
         }
     }
 
-    /// Whether one more request may be handed to the service.
     pub(super) fn takes_requests(&self) -> bool {
         self.requests.load(Ordering::Acquire) < STREAM_REQUESTS_MAX
     }
 
-    /// Marks the stream as gone and drops what waits.
+    /// Closes the stream and drops its queued replies.
     pub(super) fn close(&self) {
         self.closed.store(true, Ordering::Relaxed);
         let mut outbox = self.lock();
@@ -181,8 +178,7 @@ impl StreamState {
     }
 }
 
-/// Held while a request of a stream is worked on. Dropping it lets the transport hand over another one; a service
-/// without a queue of its own drops it at once.
+/// Held while a stream's request is processed. Dropping it lets the transport deliver another request.
 pub struct Credit {
     state: Arc<StreamState>,
 }
@@ -197,11 +193,11 @@ impl Drop for Credit {
 
 impl std::fmt::Debug for Credit {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Credit").finish_non_exhaustive()
+        formatter.debug_struct("RequestPermit").finish_non_exhaustive()
     }
 }
 
-/// The last clone of a sink that goes without a finish ends the stream with Internal.
+/// Fails an unfinished stream with `Internal` when its last sink is dropped.
 struct Unfinished {
     state: Arc<StreamState>,
 }
@@ -210,14 +206,14 @@ impl Drop for Unfinished {
     fn drop(&mut self) {
         let status = Status::new(
             Code::Internal,
-            "the server dropped the stream without an end",
+            "the server dropped the stream without a final status",
         );
         self.state
             .change(|outbox| outbox.finished = Some(Err(status)));
     }
 }
 
-/// Takes the replies of a streaming call, from any thread. Clones speak to the same stream.
+/// Sends the replies of a streaming call, from any thread. Clones share the stream.
 #[derive(Clone)]
 pub struct StreamSink {
     inner: Arc<Unfinished>,
@@ -241,7 +237,7 @@ impl StreamSink {
     pub fn send(&self, body: Body) {
         self.inner.state.change(|outbox| {
             outbox.bytes += body.written_bytes();
-            // A client that does not read must not keep what others have read.
+            // A slow reader must not keep shared arena blocks alive.
             let waits = outbox.bytes > SHARED_QUEUED_BYTES_MAX;
             let body = if waits { body.into_own() } else { body };
             outbox.messages.push_back(body);
@@ -249,26 +245,24 @@ impl StreamSink {
         });
     }
 
-    /// Ends the stream after what is queued. Later replies and a second end are ignored.
+    /// Ends the stream after the queued replies. Later calls to `send` and `finish` are ignored.
     pub fn finish(&self, result: Result<(), Status>) {
         self.inner
             .state
             .change(|outbox| outbox.finished = Some(result));
     }
 
-    /// How much the stream still takes. After an answer without room, or a reply that used it up, the service's
-    /// [`RequestStream::room`](super::RequestStream::room) is called once half of the queue is free.
+    /// Returns the free space in the queue. After the queue has been full,
+    /// [`RequestStream::room`](super::RequestStream::room) is called when half of it is free.
     #[must_use]
     pub fn room(&self) -> Capacity {
         let mut outbox = self.inner.state.lock();
-        let room = outbox.room();
-        outbox.starved |= room.is_empty();
-        room
+        let capacity = outbox.room();
+        outbox.starved |= capacity.is_empty();
+        capacity
     }
 
-    /// Like [`StreamSink::room`], and while more than half of the queue is taken the service's
-    /// [`RequestStream::room`](super::RequestStream::room) is called once half of it is free: for a service that goes
-    /// on at half and not at the first free place.
+    /// Like [`StreamSink::room`], but requests the callback whenever the queue is more than half full.
     #[must_use]
     pub fn room_until_half_free(&self) -> Capacity {
         let mut outbox = self.inner.state.lock();
@@ -278,13 +272,13 @@ impl StreamSink {
         outbox.room()
     }
 
-    /// Whether nobody reads any more: cancelled, deadline passed, or connection gone. Never turns false again.
+    /// Whether the call was canceled, has expired or has lost its connection. Once true, it stays true.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.inner.state.is_closed()
     }
 
-    /// When the caller gives up. `None`: never. The transport itself ends the stream then.
+    /// The call's deadline, if any. The transport enforces it.
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
         self.inner.state.deadline
@@ -311,7 +305,7 @@ impl StreamOutput {
         }
     }
 
-    /// The next queued reply as message bytes; `Some(Err)` is the end of the stream, `None` that nothing waits.
+    /// Returns the next reply, `Some(Err(_))` at the end of the stream, or `None` if the queue is empty.
     pub fn take(&self) -> Option<Result<bytes::Bytes, Result<(), Status>>> {
         match self.state.next() {
             Next::Message(body) => Some(Ok(body.into_message())),
@@ -328,7 +322,7 @@ impl StreamOutput {
         self.state.completions.take(&mut self.batch, cx.waker())
     }
 
-    /// Closes the stream as a client that goes away does.
+    /// Closes the stream as if the client had disconnected.
     pub fn close(&self) {
         self.state.close();
         self.state.completions.close();
@@ -338,7 +332,7 @@ impl StreamOutput {
 impl std::fmt::Debug for StreamOutput {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter
-            .debug_struct("StreamOutput")
+            .debug_struct("StreamReplyReceiver")
             .finish_non_exhaustive()
     }
 }

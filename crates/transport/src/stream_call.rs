@@ -1,4 +1,4 @@
-//! One streaming call: its requests on the way in, its replies on the way out.
+//! Drives one streaming call over HTTP/2.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -9,14 +9,13 @@ use super::stream::{Next, StreamState};
 use super::{Code, MethodKind, RequestStream, Status, Turn};
 use kvorum_metrics::{GrpcMetrics, Started};
 
-/// Whether a call goes on.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Progress {
     Open,
     Over,
 }
 
-/// A streaming call. Dropping it, for whatever reason, tells the service that it is over.
+/// A streaming call. Dropping it notifies the service.
 pub(super) struct StreamCall {
     stream: u32,
     index: usize,
@@ -25,20 +24,19 @@ pub(super) struct StreamCall {
     state: Arc<StreamState>,
     handler: Box<dyn RequestStream>,
     decoder: MessageDecoder,
-    /// Bytes that arrived and were not let go yet: the client's window is smaller by them.
+    /// Received bytes not yet returned to the receive window.
     held: usize,
     /// The client has sent everything.
     ended: bool,
     messages: u64,
     told_finished: bool,
-    /// Set when the call ends on our side before the service ended it.
+    /// Set when the transport fails the call before the service has finished it.
     failure: Option<Status>,
     metrics: Arc<GrpcMetrics>,
     started: Started,
     handled: Option<Code>,
 }
 
-/// What a new [`StreamCall`] is made of.
 pub(super) struct StreamParts {
     pub(super) stream: u32,
     pub(super) index: usize,
@@ -82,7 +80,6 @@ impl StreamCall {
         self.failure.get_or_insert(status);
     }
 
-    /// Takes data that arrived; `ended`: it was the last.
     pub(super) fn take(&mut self, data: &[u8], ended: bool) {
         self.held += data.len();
         self.ended |= ended;
@@ -91,7 +88,7 @@ impl StreamCall {
         }
     }
 
-    /// Does what can be done now.
+    /// Delivers pending requests and sends queued replies.
     pub(super) fn poll<C>(&mut self, turn: &mut Turn, http2: &mut Http2<C>) -> Progress {
         if self.failure.is_none()
             && let Err(status) = self.read(turn, http2)
@@ -109,12 +106,12 @@ impl StreamCall {
 
     fn read<C>(&mut self, turn: &mut Turn, http2: &mut Http2<C>) -> Result<(), Status> {
         self.hand_over(turn)?;
-        // The rest waits until the service has worked off what it has: flow control holds the client back.
+        // Backpressure: keep the window closed until the service catches up.
         if !self.state.takes_requests() {
             return Ok(());
         }
         self.release(http2);
-        // What follows the one request of a server stream is not read; its end is not waited for either.
+        // A server-streaming call ignores everything after its request and does not wait for END_STREAM.
         if self.ended || self.has_its_request() {
             return self.tell_finished(turn);
         }
@@ -129,7 +126,6 @@ impl StreamCall {
         }
     }
 
-    /// Hands whole requests to the service, as long as it takes them.
     fn hand_over(&mut self, turn: &mut Turn) -> Result<(), Status> {
         while self.state.takes_requests() && !self.has_its_request() {
             let Some(message) = self.decoder.next()? else {
@@ -163,7 +159,7 @@ impl StreamCall {
         Ok(())
     }
 
-    /// Writes what flow control lets out. Returns how the call ended, if it has.
+    /// Sends replies as far as flow control allows. Returns the final code if the call has ended.
     fn write<C>(&mut self, http2: &mut Http2<C>) -> Option<Code> {
         if let Some(status) = self.failure.take() {
             return Some(self.end(http2, Err(status)));

@@ -1,5 +1,4 @@
-//! How TCP finds out that the host on the other side is gone. Nobody closes the connection then, and without these settings a
-//! silent one stays open for hours.
+//! TCP keepalive settings. Without them, a connection to a dead host stays open for hours.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -9,23 +8,22 @@ use rustix::net::sockopt;
 
 use super::Side;
 
-/// A client's host that was silent for this long is asked whether it is still there. It keeps NATs from forgetting the
-/// connection, too.
+/// Idle time before the first probe. Probes also keep NAT mappings alive.
 /// Source: etcd v3.7.1 `client/pkg/transport/keepalive_listener.go`.
 const CLIENT_ASKED_AFTER: Duration = Duration::from_secs(30);
 
-/// Time between two questions, and how many stay unanswered before the connection ends.
+/// Interval between probes, and the number of unanswered probes that closes the connection.
 /// Source: Go 1.26 `net/tcpsock.go`, `KeepAliveConfig`.
 const CLIENT_ASKED_EVERY: Duration = Duration::from_secs(15);
 const CLIENT_QUESTIONS: u32 = 9;
 
-/// The same for the host of a peer, in both directions.
+/// Both idle time and probe interval, for incoming and outgoing peer connections.
 const PEER_ASKED_AFTER: Duration = Duration::from_secs(3);
 
-/// Time that a peer's host has to confirm bytes, and to answer when there are none, in milliseconds.
+/// How long a peer's host may take to acknowledge data or probes.
 const PEER_SILENCE_MILLIS: u32 = 10_000;
 
-/// Sets a connection up. On a listening socket, all connections inherit it.
+/// Accepted connections inherit these options from their listening socket.
 pub(super) fn end_with_host(socket: impl AsFd, side: Side) -> io::Result<()> {
     match side {
         Side::Client => {
@@ -36,7 +34,7 @@ pub(super) fn end_with_host(socket: impl AsFd, side: Side) -> io::Result<()> {
         Side::Peer => {
             sockopt::set_tcp_keepidle(&socket, PEER_ASKED_AFTER)?;
             sockopt::set_tcp_keepintvl(&socket, PEER_ASKED_AFTER)?;
-            // Not for clients: it also ends connections whose other side does not read for as long.
+            // Not set for clients, because it would also disconnect one that stops reading for this long.
             sockopt::set_tcp_user_timeout(&socket, PEER_SILENCE_MILLIS)?;
         }
     }

@@ -63,10 +63,10 @@ fn messages_of_every_size_pass_in_both_directions() {
             0, 1, 2_000, 2_048, 5_000, 16_384, 65_535, 100_000, 1_500_000,
         ] {
             let message: Vec<u8> = (0..length).map(|number| number as u8).collect();
-            let answer = client.call("Echo", &message).await;
-            assert!(answer.message() == message, "{length} bytes");
-            let answer = client.call("Large", length.to_string().as_bytes()).await;
-            assert_eq!(answer.message().len(), length);
+            let response = client.call("Echo", &message).await;
+            assert!(response.message() == message, "{length} bytes");
+            let response = client.call("Large", length.to_string().as_bytes()).await;
+            assert_eq!(response.message().len(), length);
         }
     });
 }
@@ -80,12 +80,12 @@ fn gzip_calls_get_compressed_replies_where_that_pays_off() {
             let message = vec![7; length];
             let mut request = framed(&gzip::compress(&message)).to_vec();
             request[0] = 1;
-            let answer = client.send(name, &[("grpc-encoding", "gzip")], request.into());
-            let answer = answer.await.unwrap();
-            assert_eq!(answer.data[0], flag, "{name} {length}");
+            let response = client.send(name, &[("grpc-encoding", "gzip")], request.into());
+            let response = response.await.unwrap();
+            assert_eq!(response.data[0], flag, "{name} {length}");
             match flag {
-                0 => assert_eq!(answer.message(), message),
-                _ => assert_eq!(gzip::decompress(answer.message(), length).unwrap(), message),
+                0 => assert_eq!(response.message(), message),
+                _ => assert_eq!(gzip::decompress(response.message(), length).unwrap(), message),
             }
         }
     });
@@ -102,7 +102,7 @@ fn request_may_come_byte_by_byte() {
                 .unwrap();
             client.assert_usable().await;
         }
-        // The answer does not wait for the end of the request, so the stream may be over.
+        // The server replies without waiting for END_STREAM, so the stream may already be closed.
         let _ = body.send_data(Bytes::new(), true);
         assert_eq!(collect(response).await.unwrap().message(), b"slow");
     });
@@ -132,7 +132,7 @@ fn failures_carry_code_and_text_and_leave_the_connection_usable() {
                 "Drop",
                 &[],
                 &hello,
-                ("13", "the server dropped the call without an answer"),
+                ("13", "the server dropped the call without a reply"),
             ),
             (
                 "Echo",
@@ -204,19 +204,19 @@ fn failures_carry_code_and_text_and_leave_the_connection_usable() {
             ),
         ];
         for (name, headers, data, expected) in cases {
-            let answer = client.send(name, headers, (*data).clone()).await.unwrap();
+            let response = client.send(name, headers, (*data).clone()).await.unwrap();
             assert_eq!(
-                (answer.http_status, answer.status()),
+                (response.http_status, response.status()),
                 (200, *expected),
                 "{name}"
             );
             client.assert_usable().await;
         }
-        let answer = client
+        let response = client
             .send("Echo", &[("content-type", "text/html")], hello.clone())
             .await
             .unwrap();
-        assert_eq!((answer.http_status, answer.code.as_str()), (415, "3"));
+        assert_eq!((response.http_status, response.code.as_str()), (415, "3"));
         client.assert_usable().await;
     });
 }
@@ -229,11 +229,11 @@ fn refused_requests_do_not_use_up_the_windows() {
         // Together several times the receive window of the connection.
         let large = framed(&vec![0; 3_000_000]);
         for _ in 0..5 {
-            let answer = client.send("Echo", &[], large.clone()).await.unwrap();
-            assert_eq!(answer.code, "8");
+            let response = client.send("Echo", &[], large.clone()).await.unwrap();
+            assert_eq!(response.code, "8");
         }
-        let answer = client.call("Echo", &vec![1; 2_000_000]).await;
-        assert_eq!(answer.message().len(), 2_000_000);
+        let response = client.call("Echo", &vec![1; 2_000_000]).await;
+        assert_eq!(response.message().len(), 2_000_000);
     });
 }
 
@@ -242,30 +242,30 @@ fn deadline_is_answered_by_the_transport() {
     run(async {
         let server = start(|_| {});
         let client = server.connect().await;
-        // Long enough that the calls reach the service on a machine that is busy with something else.
+        // Long enough for the calls to reach the service on a loaded machine.
         let late = async |name: &str| {
             let request = client.send(name, &[("grpc-timeout", "3S")], framed(b"x"));
-            let answer = request.await.unwrap();
+            let response = request.await.unwrap();
             assert_eq!(
-                answer.status(),
+                response.status(),
                 ("4", "context deadline exceeded"),
                 "{name}"
             );
         };
         tokio::join!(late("Hold"), late("Greedy"), late("Flood"));
         for timeout in ["0S", "1n"] {
-            let answer = client
+            let response = client
                 .send("Hold", &[("grpc-timeout", timeout)], framed(b"x"))
                 .await
                 .unwrap();
-            assert_eq!(answer.status(), ("4", "context deadline exceeded"));
+            assert_eq!(response.status(), ("4", "context deadline exceeded"));
         }
         let mut held = std::mem::take(&mut *server.seen.held.lock().unwrap());
-        assert_eq!(held.len(), 1, "a call that nobody waits for has not run");
+        assert_eq!(held.len(), 1, "already expired calls must not run");
         let (call, sink) = held.pop().unwrap();
         assert!(call.deadline.is_some() && sink.deadline() == call.deadline);
         sink.closed().await;
-        // An answer that comes late is ignored.
+        // A late reply is ignored.
         sink.send(Ok(Body::from_encoded(Bytes::new())));
         client.assert_usable().await;
         assert_eq!(server.seen.closed.load(Ordering::SeqCst), 2);
@@ -347,13 +347,13 @@ fn one_port_speaks_grpc_and_http1() {
     run(async {
         let server = start(|_| {});
         let request = b"GET /health?x=1 HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
-        let answer = exchange(server.raw().await, request).await;
-        let answer = String::from_utf8(answer).unwrap().to_lowercase();
+        let response = exchange(server.raw().await, request).await;
+        let response = String::from_utf8(response).unwrap().to_lowercase();
         assert!(
-            answer.starts_with("http/1.1 200 ok\r\n") && answer.ends_with("\r\n\r\n/health"),
-            "{answer}"
+            response.starts_with("http/1.1 200 ok\r\n") && response.ends_with("\r\n\r\n/health"),
+            "{response}"
         );
-        assert!(answer.contains("x-test: yes\r\n") && answer.contains("content-length: 7\r\n"));
+        assert!(response.contains("x-test: yes\r\n") && response.contains("content-length: 7\r\n"));
         server.connect().await.assert_usable().await;
     });
 }
@@ -361,26 +361,26 @@ fn one_port_speaks_grpc_and_http1() {
 #[test]
 fn unix_socket_replaces_a_stale_file_and_leaves_none() {
     run(async {
-        let folder = std::env::temp_dir().join(format!("kvorum-transport-{}", std::process::id()));
-        std::fs::create_dir_all(&folder).unwrap();
-        let path = folder.join("localhost:20000");
+        let directory = std::env::temp_dir().join(format!("kvorum-transport-{}", std::process::id()));
+        std::fs::create_dir_all(&directory).unwrap();
+        let path = directory.join("localhost:20000");
         std::fs::write(&path, b"stale").unwrap();
         let server = start_at(Address::Unix(path.clone()), |_| {});
         let mut socket = UnixStream::connect(&path).await.unwrap();
         socket.write_all(b"GET /x HTTP/1.0\r\n\r\n").await.unwrap();
-        let mut answer = String::new();
-        socket.read_to_string(&mut answer).await.unwrap();
-        assert!(answer.ends_with("/x"), "{answer}");
+        let mut response = String::new();
+        socket.read_to_string(&mut response).await.unwrap();
+        assert!(response.ends_with("/x"), "{response}");
         server.server.shutdown().await;
         assert!(!path.exists());
-        std::fs::remove_dir_all(&folder).unwrap();
+        std::fs::remove_dir_all(&directory).unwrap();
     });
 }
 
 #[test]
 fn shutdown_drains_calls() {
     run(async {
-        // However long the machine takes: nothing is cut.
+        // The drain must not time out, even on a slow machine.
         let server = start(|settings| settings.drain_timeout = HANG);
         let (finishing, idle) = (server.connect().await, server.connect().await);
         let (finished, mut body) = finishing.begin("Hold", &[]).await.unwrap();
@@ -417,7 +417,7 @@ fn shutdown_cuts_calls_that_hang() {
         assert!(collect(hung).await.is_err());
         let mut rest = Vec::new();
         http.read_to_end(&mut rest).await.unwrap();
-        // The port is free for a successor at once.
+        // The port can be reused immediately.
         TcpListener::bind(&server.address).await.unwrap();
     });
 }
@@ -436,12 +436,12 @@ fn connections_over_the_limit_wait() {
         first.assert_usable().await;
         assert!(
             second.try_read(&mut [0; 16]).is_err(),
-            "nothing comes while the first lives"
+            "the second connection must wait until the first closes"
         );
         drop(first.sender);
-        let mut answer = String::new();
-        second.read_to_string(&mut answer).await.unwrap();
-        assert!(answer.ends_with("/second"));
+        let mut response = String::new();
+        second.read_to_string(&mut response).await.unwrap();
+        assert!(response.ends_with("/second"));
     });
 }
 

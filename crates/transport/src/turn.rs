@@ -14,7 +14,7 @@ impl Turn {
         if !self.0.as_deref().is_some_and(<dyn Any>::is::<T>) {
             self.0 = Some(Box::<T>::default());
         }
-        self.existing_data().expect("it was just created")
+        self.existing_data().expect("turn data was initialized above")
     }
 
     /// Returns the service's data if there is any.

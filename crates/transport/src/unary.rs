@@ -1,4 +1,4 @@
-//! The states of a unary call before its answer.
+//! The states of a unary call before its reply.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -11,18 +11,18 @@ use super::head::Head;
 use super::{Code, Status};
 use kvorum_metrics::Started;
 
-/// A call whose request is not all there.
+/// A call whose request is still arriving.
 pub(super) struct Gathering {
-    /// What its headers say; always a call.
+    /// Always the `Call` variant.
     pub(super) head: Arc<Head>,
     pub(super) index: usize,
     pub(super) deadline: Option<Instant>,
     pub(super) started: Started,
-    /// `None` until it is seen that the request comes in pieces.
+    /// Allocated only if the single-message fast path does not apply.
     decoder: Option<Box<MessageDecoder>>,
 }
 
-/// A call that is with the service.
+/// A call that the service is processing.
 pub(super) struct Answering {
     pub(super) index: usize,
     pub(super) started: Started,
@@ -46,7 +46,7 @@ impl Gathering {
         }
     }
 
-    /// Takes data that arrived; `ended`: it was the last. Returns the request or a refusal, once there is one.
+    /// Returns the request or an error, or `None` if more data is needed.
     pub(super) fn take(
         &mut self,
         data: &[u8],
@@ -68,7 +68,7 @@ impl Gathering {
             Err(status) => Some(Err(status)),
             Ok(None) if !ended => None,
             Ok(None) => {
-                // Unknown, since official servers pass the bare error of the reader on here.
+                // etcd passes on the raw I/O error here, which maps to `Unknown`.
                 let text = if decoder.is_torn() {
                     "unexpected EOF"
                 } else {
@@ -79,7 +79,6 @@ impl Gathering {
         }
     }
 
-    /// What stays behind while the service works.
     pub(super) fn answering(&self) -> Answering {
         Answering {
             index: self.index,

@@ -141,8 +141,8 @@ impl Writer {
     async fn send_body(&mut self, body: AnswerBody) -> Result<(), Error> {
         match body {
             AnswerBody::Whole(text) => self.send(text, true).await,
-            AnswerBody::Pieces(mut pieces) => {
-                while let Some(text) = poll_fn(|cx| pieces.poll_piece(cx)).await {
+            AnswerBody::Pieces(mut chunks) => {
+                while let Some(text) = poll_fn(|cx| chunks.poll_piece(cx)).await {
                     let ends_line = text.ends_with(b"\n");
                     self.send(text, ends_line).await?;
                 }

@@ -1,4 +1,4 @@
-//! Reading header blocks.
+//! Decodes HPACK header blocks.
 
 use std::collections::VecDeque;
 
@@ -7,13 +7,13 @@ use bytes::Bytes;
 use super::table::STATIC;
 use super::{ENTRY_BYTES, STRING_PREFIX_BITS, TABLE_BYTES_MAX, huffman};
 
-/// Bytes of an integer after its prefix. More would not fit the 32 bits that any length or index needs at most.
+/// Maximum continuation bytes of an integer. Every valid length or index fits in 32 bits.
 const INTEGER_BYTES_MAX: u32 = 4;
 
 /// Name and value.
 pub(crate) type Field = (Bytes, Bytes);
 
-/// The block cannot be read, so both ends do not have the same table any more: the connection is over.
+/// Fatal for the connection, because the two dynamic tables are now out of sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Malformed;
 
@@ -23,11 +23,11 @@ pub(crate) struct Fields {
     pub(crate) list: Vec<Field>,
     /// Names and values, and [`ENTRY_BYTES`] for each field.
     pub(crate) bytes: usize,
-    /// The fields are larger than allowed; `list` has only the first of them.
+    /// The size limit was exceeded and `list` is truncated.
     pub(crate) too_large: bool,
 }
 
-/// The reading side of the compression of one connection.
+/// The HPACK decoder of one connection.
 ///
 /// Invariants: `table_bytes` is the size of `table` and at most `table_bytes_max`, which is at most
 /// [`TABLE_BYTES_MAX`].
@@ -37,7 +37,7 @@ pub(crate) struct Decoder {
     table: VecDeque<Field>,
     table_bytes: usize,
     table_bytes_max: usize,
-    /// Grows with every change of the table.
+    /// Incremented on every change to the table.
     changes: u64,
     /// Largest size of the fields of a block.
     fields_bytes_max: usize,
@@ -54,33 +54,33 @@ impl Decoder {
         }
     }
 
-    /// Names the state of the table: while it is the same, the same block has the same meaning.
+    /// Equal blocks decode to equal fields as long as this value is unchanged.
     pub(crate) fn changes(&self) -> u64 {
         self.changes
     }
 
-    /// Reads a whole block.
+    /// Decodes a complete header block.
     ///
     /// # Errors
-    /// It is malformed.
+    /// The block is malformed.
     pub(crate) fn decode(&mut self, block: &[u8]) -> Result<Fields, Malformed> {
         let mut fields = Fields::default();
         let mut reader = Reader { block, position: 0 };
         while let Some(first) = block.get(reader.position) {
             match first.leading_zeros() {
-                // A reference to name and value.
+                // Indexed field.
                 0 => {
                     let index = reader.integer(7)?;
                     let field = self.entry(index)?;
                     self.push(&mut fields, field);
                 }
-                // A literal that enters the table.
+                // Literal with incremental indexing.
                 1 => {
                     let field = self.literal(&mut reader, 6)?;
                     self.push(&mut fields, field.clone());
                     self.insert(field);
                 }
-                // A new size of the table, which stands only at the beginning.
+                // Table size update, allowed only at the start of a block.
                 2 => {
                     let size = reader.integer(5)?;
                     if size > TABLE_BYTES_MAX || fields.bytes > 0 {
@@ -90,7 +90,7 @@ impl Decoder {
                     self.changes += 1;
                     self.evict(0);
                 }
-                // One that does not, or never may.
+                // Literal without indexing, or never indexed.
                 _ => {
                     let field = self.literal(&mut reader, 4)?;
                     self.push(&mut fields, field);
@@ -100,16 +100,16 @@ impl Decoder {
         Ok(fields)
     }
 
-    /// The entry of a number of 1 or more.
+    /// `index` starts at 1.
     fn entry(&self, index: usize) -> Result<Field, Malformed> {
-        let place = index.checked_sub(1).ok_or(Malformed)?;
-        if let Some((name, value)) = STATIC.get(place) {
+        let offset = index.checked_sub(1).ok_or(Malformed)?;
+        if let Some((name, value)) = STATIC.get(offset) {
             return Ok((
                 Bytes::from_static(name.as_bytes()),
                 Bytes::from_static(value.as_bytes()),
             ));
         }
-        let entry = self.table.get(place - STATIC.len());
+        let entry = self.table.get(offset - STATIC.len());
         entry.cloned().ok_or(Malformed)
     }
 
@@ -140,9 +140,9 @@ impl Decoder {
         }
     }
 
-    /// Lets the oldest entries go until there is room for an entry of this size.
-    fn evict(&mut self, room_bytes: usize) {
-        while self.table_bytes + room_bytes > self.table_bytes_max
+    /// Evicts the oldest entries until `needed_bytes` are free.
+    fn evict(&mut self, needed_bytes: usize) {
+        while self.table_bytes + needed_bytes > self.table_bytes_max
             && let Some(oldest) = self.table.pop_back()
         {
             self.table_bytes -= size(&oldest);
@@ -173,9 +173,9 @@ impl Reader<'_> {
         if value < prefix_max {
             return Ok(value);
         }
-        for place in 0..INTEGER_BYTES_MAX {
+        for index in 0..INTEGER_BYTES_MAX {
             let byte = self.byte()?;
-            value += usize::from(byte & 0x7f) << (7 * place);
+            value += usize::from(byte & 0x7f) << (7 * index);
             if byte & 0x80 == 0 {
                 return Ok(value);
             }
@@ -185,12 +185,12 @@ impl Reader<'_> {
 
     fn string(&mut self) -> Result<Bytes, Malformed> {
         let first = self.block.get(self.position).ok_or(Malformed)?;
-        let coded = first & 1 << STRING_PREFIX_BITS != 0;
+        let is_huffman = first & 1 << STRING_PREFIX_BITS != 0;
         let length = self.integer(STRING_PREFIX_BITS)?;
         let rest = self.block.get(self.position..).ok_or(Malformed)?;
         let bytes = rest.get(..length).ok_or(Malformed)?;
         self.position += length;
-        if coded {
+        if is_huffman {
             huffman::decode(bytes).map(Bytes::from).ok_or(Malformed)
         } else {
             Ok(Bytes::copy_from_slice(bytes))
@@ -212,7 +212,6 @@ mod tests {
         Ok(fields.list.iter().map(line).collect())
     }
 
-    /// Blocks of one connection, each with its fields.
     fn check(blocks: &[(&[u8], &[&str])]) -> Decoder {
         let mut decoder = Decoder::new(1000);
         for (block, expected) in blocks {
@@ -267,12 +266,12 @@ mod tests {
     #[test]
     fn the_table_forgets_its_oldest_entries() {
         let decoder = check(&[
-            // Room for one entry of two letters, then two of them.
+            // Shrink the table to fit one entry, then insert two.
             (
                 b"\x3f\x03\x40\x01a\x01b\x40\x01c\x01d\xbe",
                 &["a=b", "c=d", "c=d"],
             ),
-            // A literal that does not enter, by the name of one that did.
+            // Unindexed literals that refer to an indexed name.
             (b"\x0f\x2f\x01e\x1f\x2f\x01f\xbe", &["c=e", "c=f", "c=d"]),
             // An entry larger than the table empties it.
             (b"\x40\x02gg\x02hh", &["gg=hh"]),
@@ -301,12 +300,12 @@ mod tests {
     #[test]
     fn malformed_blocks_are_refused() {
         let cases: &[&[u8]] = &[
-            // No such entry, the entry 0, a size behind a field or above what was offered.
+            // Unknown index, index 0, size update after a field, size above the limit.
             b"\xbe",
             b"\x80",
             b"\x82\x20",
             b"\x3f\xe2\x1f",
-            // Cut short, a length without an end, a value with wrong padding.
+            // Truncated input, unterminated integers, invalid padding.
             b"\x41",
             b"\x41\x03a:",
             b"\x41\x7f\xff\xff\xff\xff\xff\xff",

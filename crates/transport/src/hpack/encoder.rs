@@ -1,55 +1,53 @@
-//! Writing the headers of answers.
+//! Encodes response headers with HPACK.
 //!
-//! All that the server ever repeats are three fields: the content type and the two trailers of a call that went
-//! well. They enter the client's table with their first use and are single bytes from then on. Everything else is
-//! written out and enters no table, so nothing is evicted while the table is large enough, and the places are known by
-//! counting.
+//! Only three fields repeat: the content type and the two trailers of a successful call. They are indexed on
+//! first use and take one byte afterwards. Nothing else is indexed, so a large enough table never evicts, and
+//! indexes follow from the insertion order.
 //!
-//! The client may change the size of its table at any time. The next block tells that the change is known: first the
-//! smallest size since the last block, which evicts on both sides alike, then the present one.
+//! The client may resize the table at any time. The next block acknowledges this with the smallest size since
+//! the previous block, so that both sides evict the same entries, followed by the current size.
 //! Source: RFC 7541, section 4.2.
 
 use super::{ENTRY_BYTES, TABLE_BYTES_MAX, write_integer, write_string};
 
-/// Places in the static table.
+/// Indexes in the static table.
 const STATUS_200: usize = 8;
 const STATUS: usize = 8;
 const CONTENT_TYPE: usize = 31;
-/// The place of the newest entry of the dynamic table.
+/// Index of the newest entry of the dynamic table.
 const NEWEST: usize = 62;
 
-/// The fields that enter the table: the place of the name in the static table or 0, name, value.
+/// Static index of the name (or 0), name and value.
 const REPEATED: [(usize, &str, &str); 3] = [
     (CONTENT_TYPE, "content-type", "application/grpc"),
     (0, "grpc-status", "0"),
     (0, "grpc-message", ""),
 ];
 
-/// What all of [`REPEATED`] need in the table.
+/// Table size needed to hold all of [`REPEATED`].
 const TABLE_BYTES_NEEDED: usize = {
     let mut bytes = 0;
-    let mut place = 0;
-    while place < REPEATED.len() {
-        bytes += REPEATED[place].1.len() + REPEATED[place].2.len() + ENTRY_BYTES;
-        place += 1;
+    let mut index = 0;
+    while index < REPEATED.len() {
+        bytes += REPEATED[index].1.len() + REPEATED[index].2.len() + ENTRY_BYTES;
+        index += 1;
     }
     bytes
 };
 const _: () = assert!(TABLE_BYTES_NEEDED <= TABLE_BYTES_MAX);
 
-/// The writing side of the compression of one connection.
+/// The HPACK encoder of one connection.
 #[derive(Debug)]
 pub(crate) struct Encoder {
-    /// How many fields were in the table when each of [`REPEATED`] entered it.
+    /// The value of `count` when each of [`REPEATED`] was inserted.
     entered: [Option<usize>; REPEATED.len()],
     count: usize,
-    /// The size of the table as the client was told.
+    /// The table size last announced to the client.
     table_bytes: usize,
-    /// What the client has said since the last block.
     resized: Option<Resized>,
 }
 
-/// Limits of the table that the client has set one after another.
+/// Table size limits that the client has set since the previous block.
 #[derive(Clone, Copy, Debug)]
 struct Resized {
     smallest: usize,
@@ -68,7 +66,7 @@ impl Default for Encoder {
 }
 
 impl Encoder {
-    /// The client said how large its table may be.
+    /// Applies the client's `SETTINGS_HEADER_TABLE_SIZE`.
     pub(crate) fn limit_table(&mut self, bytes: usize) {
         let smallest = self.resized.map_or(bytes, |before| before.smallest);
         self.resized = Some(Resized {
@@ -77,27 +75,24 @@ impl Encoder {
         });
     }
 
-    /// The headers before the first message of an answer.
     pub(crate) fn answer(&mut self, block: &mut Vec<u8>) {
         self.begin(block);
         write_integer(0x80, 7, STATUS_200, block);
         self.repeated(0, block);
     }
 
-    /// The same for messages that may be compressed.
     pub(crate) fn gzip_answer(&mut self, block: &mut Vec<u8>) {
         self.answer(block);
         write_field("grpc-encoding", "gzip", block);
     }
 
-    /// The trailers of a call that went well.
     pub(crate) fn ok(&mut self, block: &mut Vec<u8>) {
         self.begin(block);
         self.repeated(1, block);
         self.repeated(2, block);
     }
 
-    /// The trailers of a call that failed; `message` is percent-encoded.
+    /// `message` must be percent-encoded.
     pub(crate) fn failed(&mut self, code: u8, message: &str, block: &mut Vec<u8>) {
         self.begin(block);
         self.status(code, message, block);
@@ -117,13 +112,11 @@ impl Encoder {
         self.status(code, message, block);
     }
 
-    /// The headers of an answer that is a number alone.
     pub(crate) fn bare(&mut self, http_status: u16, block: &mut Vec<u8>) {
         self.begin(block);
         self.http_status(http_status, block);
     }
 
-    /// The headers of a page.
     pub(crate) fn page(
         &mut self,
         http_status: u16,
@@ -153,17 +146,15 @@ impl Encoder {
         }
     }
 
-    /// Tells the client the size of the table from here on.
     fn resize(&mut self, bytes: usize, block: &mut Vec<u8>) {
         write_integer(0x20, 5, bytes, block);
         self.table_bytes = bytes;
         if !self.has_table() {
-            // Some of them are gone. Those that are left go first when the table fills again.
+            // Some entries were evicted. Any survivors are evicted first when the table refills.
             self.entered = [None; REPEATED.len()];
         }
     }
 
-    /// Whether the table holds all of [`REPEATED`].
     fn has_table(&self) -> bool {
         self.table_bytes >= TABLE_BYTES_NEEDED
     }
@@ -185,11 +176,11 @@ impl Encoder {
         }
     }
 
-    fn repeated(&mut self, place: usize, block: &mut Vec<u8>) {
-        if let Some(entered) = self.entered[place] {
-            return write_integer(0x80, 7, NEWEST + self.count - 1 - entered, block);
+    fn repeated(&mut self, field: usize, block: &mut Vec<u8>) {
+        if let Some(inserted_at) = self.entered[field] {
+            return write_integer(0x80, 7, NEWEST + self.count - 1 - inserted_at, block);
         }
-        let (index, name, value) = REPEATED[place];
+        let (index, name, value) = REPEATED[field];
         let (mark, bits) = if self.has_table() { (0x40, 6) } else { (0, 4) };
         write_integer(mark, bits, index, block);
         if index == 0 {
@@ -197,7 +188,7 @@ impl Encoder {
         }
         write_string(value.as_bytes(), block);
         if self.has_table() {
-            self.entered[place] = Some(self.count);
+            self.entered[field] = Some(self.count);
             self.count += 1;
         }
     }
@@ -247,7 +238,7 @@ mod tests {
             ),
             (|encoder, block| encoder.bare(431, block), ":status=431"),
         ];
-        // Before which block the client limits its table to how many bytes.
+        // Pairs of block number and the table size limit set before that block.
         let limits: [&[(u32, usize)]; 7] = [
             &[],
             &[(2, 100)],

@@ -4,8 +4,8 @@
 const CODE_BITS_MIN: usize = 5;
 const CODE_BITS_MAX: usize = 30;
 
-/// Bits of the code of each byte. The code is canonical: sorted by length and then by byte, codes count upwards, so
-/// the lengths say all. The end of a string has the last code, which never stands in a valid one.
+/// Code length of each byte value. The code is canonical, so the lengths define it fully. The last code is
+/// EOS, which is invalid inside a string.
 #[rustfmt::skip]
 const CODE_BITS: [u8; 256] = [
     13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28,
@@ -31,9 +31,9 @@ static CODE: Code = Code::new();
 struct Code {
     /// All bytes in the order of their codes.
     bytes: [u8; 256],
-    /// For each length: the first code with it, and the place of its byte in `bytes`.
+    /// For each length: its first code, and the index of that code's symbol in `bytes`.
     first: [(u32, usize); CODE_BITS_MAX + 1],
-    /// For each length: the end of its codes, moved to the left end of 32 bits. Longer codes are at or above it.
+    /// For each length: the exclusive upper bound of its codes, left-aligned to 32 bits.
     end: [u64; CODE_BITS_MAX + 1],
 }
 
@@ -44,16 +44,16 @@ impl Code {
             first: [(0, 0); CODE_BITS_MAX + 1],
             end: [0; CODE_BITS_MAX + 1],
         };
-        let mut place = 0;
+        let mut index = 0;
         let mut next = 0;
         let mut bits = 1;
         while bits <= CODE_BITS_MAX {
-            code.first[bits] = (next, place);
+            code.first[bits] = (next, index);
             let mut byte = 0;
             while byte < 256 {
                 if CODE_BITS[byte] as usize == bits {
-                    code.bytes[place] = byte as u8;
-                    place += 1;
+                    code.bytes[index] = byte as u8;
+                    index += 1;
                     next += 1;
                 }
                 byte += 1;
@@ -62,65 +62,64 @@ impl Code {
             next <<= 1;
             bits += 1;
         }
-        assert!(place == 256, "every byte has a code");
+        assert!(index == 256, "every byte has a code");
         code
     }
 }
 
-/// Decodes a string; `None` when it is none.
+/// Returns `None` if the encoding is invalid.
 pub(super) fn decode(coded: &[u8]) -> Option<Vec<u8>> {
     let mut decoded = Vec::with_capacity(coded.len() * 8 / CODE_BITS_MIN);
     let mut rest = coded.iter();
-    // Bits not decoded yet, at the right end of `held`.
-    let (mut held, mut bits) = (0_u64, 0_usize);
+    // The low `bits` bits of `pending` are not decoded yet.
+    let (mut pending, mut bits) = (0_u64, 0_usize);
     loop {
         while bits <= 32 {
             let Some(byte) = rest.next() else { break };
-            held = held << 8 | u64::from(*byte);
+            pending = pending << 8 | u64::from(*byte);
             bits += 8;
         }
-        // The next 32 bits; behind the end of the string there are ones.
+        // The next 32 bits, padded with ones past the end of the input.
         let window = if bits >= 32 {
-            held >> (bits - 32)
+            pending >> (bits - 32)
         } else {
-            held << (32 - bits) | ((1 << (32 - bits)) - 1)
+            pending << (32 - bits) | ((1 << (32 - bits)) - 1)
         } & u64::from(u32::MAX);
         let length = (CODE_BITS_MIN..=CODE_BITS_MAX).find(|length| window < CODE.end[*length]);
         match length {
             Some(length) if length <= bits => {
-                let (first, place) = CODE.first[length];
+                let (first, index) = CODE.first[length];
                 let code = (window >> (32 - length)) as u32;
-                decoded.push(CODE.bytes[place + (code - first) as usize]);
+                decoded.push(CODE.bytes[index + (code - first) as usize]);
                 bits -= length;
-                held &= (1 << bits) - 1;
+                pending &= (1 << bits) - 1;
             }
-            // What is left is padding: at most seven bits, all of them set.
-            _ => return (bits < 8 && held + 1 == 1 << bits).then_some(decoded),
+            // The rest must be padding: at most seven bits, all set.
+            _ => return (bits < 8 && pending + 1 == 1 << bits).then_some(decoded),
         }
     }
 }
 
-/// Encodes, for tests.
 #[cfg(test)]
 pub(super) fn encode(text: &[u8]) -> Vec<u8> {
     let mut coded = Vec::new();
-    let (mut held, mut bits) = (0_u64, 0);
+    let (mut pending, mut bits) = (0_u64, 0);
     for byte in text {
         let length = usize::from(CODE_BITS[usize::from(*byte)]);
-        let (first, place) = CODE.first[length];
-        let among = CODE.bytes[place..].iter().position(|other| other == byte);
-        let code = first + among.expect("every byte has a code") as u32;
-        held = held << length | u64::from(code);
+        let (first, index) = CODE.first[length];
+        let offset = CODE.bytes[index..].iter().position(|other| other == byte);
+        let code = first + offset.expect("every byte has a code") as u32;
+        pending = pending << length | u64::from(code);
         bits += length;
         while bits >= 8 {
             bits -= 8;
-            coded.push((held >> bits) as u8);
-            held &= (1 << bits) - 1;
+            coded.push((pending >> bits) as u8);
+            pending &= (1 << bits) - 1;
         }
     }
     if bits > 0 {
         let padding = 8 - bits;
-        coded.push((held << padding) as u8 | ((1 << padding) - 1) as u8);
+        coded.push((pending << padding) as u8 | ((1 << padding) - 1) as u8);
     }
     coded
 }

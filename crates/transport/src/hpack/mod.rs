@@ -1,8 +1,7 @@
-//! The compression of headers: what clients write is read in full, what the server writes uses little of it.
+//! HPACK header compression: a complete decoder and a minimal encoder.
 //!
-//! A block is a row of representations: a reference to a table, a change of the table's size, or a literal, which
-//! has a name (a reference again, or a string) and a value, and may enter the table. Each direction of a connection
-//! has a table of its own, which both ends keep alike.
+//! A header block is a sequence of table references, table size updates and literals. Each direction of a
+//! connection has its own dynamic table, which both ends keep in sync.
 //!
 //! Source: RFC 7541.
 
@@ -14,14 +13,13 @@ mod table;
 pub(super) use decoder::{Decoder, Fields};
 pub(super) use encoder::Encoder;
 
-/// Bits of the first byte of a string that hold its length, or begin to; the bit before them tells that the string
-/// is Huffman coded.
+/// Prefix bits of a string's length. The remaining high bit marks Huffman encoding.
 const STRING_PREFIX_BITS: u32 = 7;
 
-/// Bytes of an entry of the dynamic table beside its name and value.
+/// Per-entry overhead in the dynamic table.
 const ENTRY_BYTES: usize = 32;
 
-/// Size of the dynamic table that each side may use while the other says nothing else, in bytes.
+/// Default size of the dynamic table.
 pub(super) const TABLE_BYTES_MAX: usize = 4096;
 
 /// Writes an integer whose first byte shares its upper bits with `mark`.

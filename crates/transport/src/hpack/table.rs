@@ -1,6 +1,6 @@
-//! The table that never changes. Source: RFC 7541, appendix A.
+//! The HPACK static table. Source: RFC 7541, appendix A.
 
-/// Name and value of each entry; the first has the number 1.
+/// Names and values. HPACK indexes start at 1.
 #[rustfmt::skip]
 pub(super) const STATIC: [(&str, &str); 61] = [
     (":authority", ""), (":method", "GET"), (":method", "POST"), (":path", "/"), (":path", "/index.html"),

@@ -1,26 +1,24 @@
-//! The server's side of HTTP/2 on one connection, as far as gRPC uses it, without a socket.
+//! A sans-I/O HTTP/2 server, limited to the features that gRPC needs.
 //!
-//! [`Http2`] is a plain machine. [`Http2::next`] takes bytes of the client and tells what a user of the connection
-//! has to know; frames that concern the connection alone are answered here. Answers are given with
-//! [`Http2::answer`] and its neighbours, and everything that is to be written gathers in the [`Outbox`], which the
-//! owner of the socket empties once per turn.
+//! [`Http2::next`] turns the client's bytes into events and handles connection-level frames itself.
+//! [`Http2::answer`] and related methods append frames to the [`Outbox`], which the socket's owner flushes
+//! once per turn.
 //!
-//! # What keeps a client from using up the server
+//! # Resource limits
 //!
-//! - Frames have 16 KiB at most, header blocks [`HEADER_BYTES_MAX`] when read and twice that on the wire, and what
-//!   a frame costs counts too, so that endless empty ones are no way around it.
-//! - Whatever makes the server write (settings, pings, resets) ends in the outbox, and nothing is read while that
-//!   is full: a client that does not read its answers is not read either.
-//! - Streams that the server has to reset for errors of the client are counted and limited, streams that the client
-//!   resets while a service works on them too (by the connection, which knows the services).
-//! - Data of a stream is bounded by the window that the connection releases as it works it off. Data for streams
-//!   that are over is counted against the connection's window and dropped.
+//! - Frames are limited to 16 KiB, header blocks to [`HEADER_BYTES_MAX`] decoded and twice that on the wire.
+//!   Frame headers count too, which stops floods of empty frames.
+//! - The socket is not read while the outbox is full, which bounds floods of settings, pings and resets.
+//! - Resets caused by client errors are limited here. `connection` limits calls that the client resets while
+//!   a service processes them.
+//! - Request data is bounded by the receive window. Data for closed streams counts against the connection's
+//!   window and is dropped.
 //!
 //! # Invariants
 //!
-//! - `unsent` is the sum of what waits in the streams.
-//! - A stream with waiting data stands in `row` exactly once, unless its window is used up.
-//! - Nothing stands between the frames of a header block, in either direction.
+//! - `unsent_bytes` is the sum of all streams' buffered bytes.
+//! - A stream with buffered data is in `send_queue` exactly once, unless its window is exhausted.
+//! - The frames of a header block are contiguous, in both directions.
 //!
 //! Source: RFC 9113.
 
@@ -52,7 +50,6 @@ const STREAM_WINDOW: u32 = 1024 * 1024;
 /// The windows that both sides begin with. Source: RFC 9113, section 6.9.2.
 const INITIAL_WINDOW: u32 = 65_535;
 
-/// The largest window there may be.
 const WINDOW_MAX: i64 = (1 << 31) - 1;
 
 /// Largest sum of the headers of a request, in bytes. Larger ones are answered with HTTP status 431.
@@ -61,26 +58,24 @@ pub(super) const HEADER_BYTES_MAX: usize = 256 * 1024;
 /// Bytes of a header block on the wire, with the headers of its frames. A larger one ends the connection.
 const BLOCK_BYTES_MAX: usize = 2 * HEADER_BYTES_MAX;
 
-/// What the headers of a failed call count beside its message, against the limit that a client sets.
+/// Size of an error's headers without the message, as counted against the client's header list limit.
 /// Source: RFC 9113, section 6.5.2: names, values and 32 bytes for each field.
 const FAILURE_BYTES: usize = (7 + 3 + 32) + (12 + 16 + 32) + (11 + 2 + 32) + (12 + 32);
 
-/// Streams that the server may have to reset for errors of the client before it ends the connection.
+/// The connection is closed after this many stream resets caused by client errors.
 const ERROR_RESETS_MAX: u32 = 1024;
 
-/// Empty DATA frames in a row that end nothing. More end the connection.
+/// The connection is closed after this many consecutive empty DATA frames without END_STREAM.
 const EMPTY_FRAMES_MAX: u32 = 1024;
 
-/// Header blocks remembered with what they say.
 const HEADS_KEPT: usize = 4;
 
-/// What the ping that asks a client to stop opening streams carries.
+/// Payload of the ping that follows the first GOAWAY of a graceful shutdown.
 const SHUTDOWN_PING: [u8; 8] = *b"shutdown";
 
-/// What the pings that ask whether a client lives carry.
+/// Payload of keepalive pings.
 const KEEPALIVE_PING: [u8; 8] = [0; 8];
 
-/// What happened on the connection.
 #[derive(Debug)]
 pub(super) enum Event<'a, C> {
     /// A new request. Accept it with [`Http2::open`] or answer it with [`Http2::refuse`].
@@ -90,44 +85,42 @@ pub(super) enum Event<'a, C> {
         /// The client has sent everything.
         ended: bool,
     },
-    /// Data of an open stream, to be released when it is worked off.
+    /// Data of an open stream. Release its window after processing it.
     Data {
         stream: u32,
         data: &'a [u8],
         ended: bool,
     },
-    /// The stream is over: reset by the client, or for an error of the client.
+    /// The stream was reset, by the client or because of a client error.
     Reset(C),
-    /// The client asks whether the server lives. It is answered already.
+    /// A ping from the client, already acknowledged.
     Ping,
 }
 
-/// Why the connection must end; told to the client as far as it still reads.
+/// A fatal protocol error, reported to the client in a GOAWAY frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Broken(pub(super) ErrorCode);
 
-/// How far the connection is on its way to its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Going {
-    /// It takes streams.
     No,
-    /// The client was asked to open no more; those on their way are taken.
+    /// The first GOAWAY was sent; streams already in flight are still accepted.
     Asked,
-    /// Later streams than the last one are not looked at.
+    /// The final GOAWAY was sent; new streams are ignored.
     Closed,
 }
 
-/// A header block that is not whole.
+/// A header block that awaits CONTINUATION frames.
 #[derive(Debug)]
 struct Block {
     stream: u32,
     ended: bool,
     bytes: Vec<u8>,
-    /// Its bytes with all frame headers.
+    /// Includes the frame headers.
     cost: usize,
 }
 
-/// A header block that changes no table, and what it says while the table is the same.
+/// A parsed block that does not modify the dynamic table. Valid only for one table version.
 #[derive(Debug)]
 struct KnownHead {
     changes: u64,
@@ -136,7 +129,7 @@ struct KnownHead {
     content_length: Option<u64>,
 }
 
-/// One connection; see the module.
+/// The protocol state of one connection. `C` is the caller's per-stream state.
 #[derive(Debug)]
 pub(super) struct Http2<C> {
     pub(super) outbox: Outbox,
@@ -147,7 +140,7 @@ pub(super) struct Http2<C> {
     has_pages: bool,
     streams_max: usize,
     streams: Streams<C>,
-    /// The greatest stream that the client opened.
+    /// The highest stream ID that the client has used.
     last_stream: u32,
     /// The `content-length` of the newest request.
     content_length: Option<u64>,
@@ -157,17 +150,16 @@ pub(super) struct Http2<C> {
     send_window: i64,
     /// Send window of a new stream.
     initial_window: i64,
-    /// Streams that have data and may send it, those who waited longest first.
+    /// Streams with data and send window, served round-robin.
     row: VecDeque<u32>,
-    /// Streams all of whose data has gone out since they were asked about.
+    /// Streams whose send buffer has emptied since the last `take_drained_streams`.
     drained: Vec<u32>,
     unsent: usize,
-    /// The client's SETTINGS have come.
     opened: bool,
     going: Going,
     error_resets: u32,
     empty_frames: u32,
-    /// A header block in the making, kept for its room.
+    /// Reusable buffer for encoding header blocks.
     scratch: Vec<u8>,
 }
 
@@ -210,7 +202,7 @@ impl<C> Http2<C> {
         }
     }
 
-    /// Takes in a call that [`Event::Call`] told of.
+    /// Accepts a request reported by [`Event::Call`].
     pub(super) fn open(&mut self, stream: u32, ended: bool, call: C) {
         let state = Stream {
             remote_ended: ended,
@@ -220,19 +212,18 @@ impl<C> Http2<C> {
         self.streams.open(stream, state);
     }
 
-    /// What is kept with an open stream.
     pub(super) fn call(&mut self, stream: u32) -> Option<&mut C> {
         self.streams.get_mut(stream).map(|state| &mut state.call)
     }
 
-    /// What is kept with all open streams, in the order in which they were opened.
+    /// Iterates over the open streams, oldest first.
     pub(super) fn calls(&self) -> impl Iterator<Item = (u32, &C)> {
         self.streams
             .iter()
             .map(|(stream, state)| (stream, &state.call))
     }
 
-    /// Forgets all streams.
+    /// Removes all streams.
     pub(super) fn take_calls(&mut self) -> impl Iterator<Item = C> + use<C> {
         self.unsent = 0;
         self.row.clear();
@@ -240,22 +231,19 @@ impl<C> Http2<C> {
         streams.into_streams().map(|state| state.call)
     }
 
-    /// Whether any stream is open.
     pub(super) fn has_streams(&self) -> bool {
         !self.streams.is_empty()
     }
 
-    /// Bytes of answers that wait for the client, beside what is in the outbox.
+    /// Reply bytes buffered in the streams, excluding the outbox.
     pub(super) fn unsent(&self) -> usize {
         self.unsent
     }
 
-    /// Whether the client has opened the connection with its settings.
     pub(super) fn is_opened(&self) -> bool {
         self.opened
     }
 
-    /// Asks whether the client lives.
     pub(super) fn ping(&mut self) {
         self.outbox.ping(false, KEEPALIVE_PING);
     }
@@ -271,37 +259,36 @@ impl<C> Http2<C> {
         }
     }
 
-    /// Whether the client knows that the connection ends, and all calls have.
+    /// Whether the final GOAWAY was sent and all streams have closed.
     pub(super) fn is_finished(&self) -> bool {
         self.going == Going::Closed && self.streams.is_empty()
     }
 
-    /// Tells the client why the connection ends. Nothing may be written after it.
     pub(super) fn give_up(&mut self, code: ErrorCode, debug: &[u8]) {
         let last = self.last_stream;
         self.outbox
             .write(|out| frames::write_goaway(out, last, code, debug));
     }
 
-    /// Panics with the rule that broke. For tests and fuzzing.
+    /// Used by tests and the fuzzer.
     pub(super) fn check_invariants(&self) {
         let waiting: usize = self
             .streams
             .iter()
             .map(|(_, state)| state.waiting_bytes())
             .sum();
-        assert_eq!(self.unsent, waiting, "what waits is counted");
+        assert_eq!(self.unsent, waiting, "unsent byte count is wrong");
         for (stream, state) in self.streams.iter() {
-            let places = self.row.iter().filter(|other| **other == stream).count();
+            let occurrences = self.row.iter().filter(|other| **other == stream).count();
             let queued = state.waiting.as_ref().is_some_and(|waiting| waiting.queued);
             assert_eq!(
-                places,
+                occurrences,
                 usize::from(queued),
-                "{stream} stands in the row once"
+                "send queue disagrees with the queued flag of stream {stream}"
             );
             assert!(
                 queued || state.waiting_bytes() == 0 || state.send_window <= 0,
-                "{stream} has data, a window and no place in the row"
+                "stream {stream} can send but is not in the send queue"
             );
         }
     }

@@ -1,49 +1,46 @@
-//! What is to be written to the socket.
+//! The output buffer of a connection.
 //!
-//! What a turn of a connection has written is mostly taken by the socket at the end of that turn. So the memory is the
-//! thread's, which has one turn at a time, and an outbox keeps it only as long as something in it waits for the socket.
+//! The socket usually accepts all output at the end of a turn. So the connections of a thread share one
+//! allocation, and an outbox keeps it only while it has unwritten data.
 
 use std::cell::Cell;
 
 use crate::frames::{self, ErrorCode, FrameHeader, HEADER_BYTES, PAYLOAD_BYTES_MAX};
 
-/// Bytes that gather before answers wait and the client is not read any more.
+/// At this size, replies stay buffered in their streams and the socket is no longer read.
 pub(crate) const OUTBOX_BYTES_MAX: usize = 256 * 1024;
 
-/// Room that a thread keeps between turns; what has grown beyond it is freed.
+/// Larger buffers are freed instead of reused.
 const OUTBOX_BYTES_KEPT: usize = 4 * OUTBOX_BYTES_MAX;
 
 thread_local! {
-    /// Empty, with the room of the outbox that was written last.
-    static ROOM: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+    /// The allocation of the most recently flushed outbox.
+    static SPARE_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// Whole frames in the order in which they leave.
+/// Encoded frames that wait to be written to the socket.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     bytes: Vec<u8>,
     /// Bytes at the start that are written already.
     sent: usize,
-    /// The frame at the end, if it is data that may be added to: its stream and its place.
+    /// Stream ID and offset of the last frame, if it is a DATA frame that can be extended.
     open_data: Option<(u32, usize)>,
-    /// Headers or data were written since this was asked.
+    /// Set when headers or data are written.
     answered: bool,
     /// The highest stream that the server has reset.
     highest_reset: u32,
 }
 
 impl Outbox {
-    /// What the socket has not taken yet.
     pub(crate) fn unwritten(&self) -> &[u8] {
         &self.bytes[self.sent..]
     }
 
-    /// Whether there is room for more.
     pub(crate) fn has_room(&self) -> bool {
         self.bytes.len() - self.sent < OUTBOX_BYTES_MAX
     }
 
-    /// The socket took some of what was unwritten.
     pub(crate) fn written(&mut self, bytes: usize) {
         self.sent += bytes;
         self.open_data = None;
@@ -55,15 +52,15 @@ impl Outbox {
 
     fn take_room(&mut self) {
         if self.bytes.capacity() == 0 {
-            self.bytes = ROOM.take();
+            self.bytes = SPARE_BUFFER.take();
         }
     }
 
     fn give_room_back(&mut self) {
-        let mut room = std::mem::take(&mut self.bytes);
-        room.clear();
-        if room.capacity() <= OUTBOX_BYTES_KEPT {
-            ROOM.set(room);
+        let mut buffer = std::mem::take(&mut self.bytes);
+        buffer.clear();
+        if buffer.capacity() <= OUTBOX_BYTES_KEPT {
+            SPARE_BUFFER.set(buffer);
         }
     }
 
@@ -78,42 +75,42 @@ impl Outbox {
         write(&mut self.bytes);
     }
 
-    /// Writes a header block that fits one frame.
+    /// Writes a header block, with CONTINUATION frames if needed.
     pub(super) fn headers(&mut self, stream: u32, ends: bool, block: &[u8]) {
         self.answered = true;
         let end = if ends { frames::END_STREAM } else { 0 };
-        let mut pieces = block.chunks(PAYLOAD_BYTES_MAX).peekable();
+        let mut fragments = block.chunks(PAYLOAD_BYTES_MAX).peekable();
         let (mut kind, mut flags) = (frames::HEADERS, end);
-        while let Some(piece) = pieces.next() {
-            if pieces.peek().is_none() {
+        while let Some(fragment) = fragments.next() {
+            if fragments.peek().is_none() {
                 flags |= frames::END_HEADERS;
             }
-            self.write(|out| frames::write(out, kind, flags, stream, piece));
+            self.write(|out| frames::write(out, kind, flags, stream, fragment));
             (kind, flags) = (frames::CONTINUATION, 0);
         }
     }
 
-    /// Writes data of a stream, as few frames as it takes.
+    /// Writes `data` in as few frames as possible.
     pub(super) fn data(&mut self, stream: u32, mut data: &[u8]) {
         self.answered = true;
         self.take_room();
-        // Many large pieces come together: at once the room for all of them, instead of twice as much again and again.
+        // More large chunks usually follow, so reserve once instead of doubling repeatedly.
         if data.len() >= PAYLOAD_BYTES_MAX && self.bytes.capacity() < OUTBOX_BYTES_MAX {
             self.bytes.reserve(OUTBOX_BYTES_MAX);
         }
         while !data.is_empty() {
-            let begun = match self.open_data {
-                Some((open, place)) if open == stream => place,
+            let frame_start = match self.open_data {
+                Some((open, offset)) if open == stream => offset,
                 _ => self.begin_data(stream),
             };
-            let held = self.bytes.len() - begun - HEADER_BYTES;
-            let (piece, rest) = data.split_at(data.len().min(PAYLOAD_BYTES_MAX - held));
-            self.bytes.extend_from_slice(piece);
-            let [_, length @ ..] = ((held + piece.len()) as u32).to_be_bytes();
-            self.bytes[begun..begun + length.len()].copy_from_slice(&length);
+            let filled = self.bytes.len() - frame_start - HEADER_BYTES;
+            let (chunk, rest) = data.split_at(data.len().min(PAYLOAD_BYTES_MAX - filled));
+            self.bytes.extend_from_slice(chunk);
+            let [_, length @ ..] = ((filled + chunk.len()) as u32).to_be_bytes();
+            self.bytes[frame_start..frame_start + length.len()].copy_from_slice(&length);
             data = rest;
-            let full = held + piece.len() == PAYLOAD_BYTES_MAX;
-            self.open_data = (!full).then_some((stream, begun));
+            let full = filled + chunk.len() == PAYLOAD_BYTES_MAX;
+            self.open_data = (!full).then_some((stream, frame_start));
         }
     }
 
@@ -124,7 +121,7 @@ impl Outbox {
     }
 
     fn begin_data(&mut self, stream: u32) -> usize {
-        let begun = self.bytes.len();
+        let frame_start = self.bytes.len();
         let header = FrameHeader {
             length: 0,
             kind: frames::DATA,
@@ -132,7 +129,7 @@ impl Outbox {
             stream,
         };
         self.bytes.extend_from_slice(&header.to_bytes());
-        begun
+        frame_start
     }
 
     pub(super) fn window_update(&mut self, stream: u32, bytes: u32) {
@@ -151,8 +148,8 @@ impl Outbox {
         self.write(|out| frames::write(out, frames::RST_STREAM, 0, stream, &payload));
     }
 
-    pub(super) fn ping(&mut self, answers: bool, payload: [u8; 8]) {
-        let flags = if answers { frames::ACK } else { 0 };
+    pub(super) fn ping(&mut self, is_ack: bool, payload: [u8; 8]) {
+        let flags = if is_ack { frames::ACK } else { 0 };
         self.write(|out| frames::write(out, frames::PING, flags, 0, &payload));
     }
 }

@@ -1,4 +1,4 @@
-//! From bytes of the client to events.
+//! Handles incoming frames.
 
 use std::sync::Arc;
 
@@ -31,11 +31,11 @@ const COMPRESSION: Broken = Broken(ErrorCode::Compression);
 const CALM: Broken = Broken(ErrorCode::EnhanceYourCalm);
 
 impl<C> Http2<C> {
-    /// Takes whole frames from the front of `input` until one of them is news. `None`: more bytes are needed; what
-    /// is left of `input` is the beginning of the next frame.
+    /// Consumes frames from `input` until one produces an event. Returns `None` if more bytes are needed,
+    /// leaving any partial frame in `input`.
     ///
     /// # Errors
-    /// The client breaks the rules: the connection is over.
+    /// A protocol violation; the connection must be closed.
     pub(crate) fn next<'a>(
         &mut self,
         input: &mut &'a [u8],
@@ -83,14 +83,14 @@ impl<C> Http2<C> {
             frames::SETTINGS => self.settings(header, payload).map(|()| None),
             frames::PING => self.pinged(header, payload),
             frames::WINDOW_UPDATE => self.window_update(header, payload),
-            // Neither concerns the server: priorities are not looked at, and clients close their sockets themselves.
+            // Validated but otherwise ignored: we do not prioritize, and clients close their own sockets.
             frames::GOAWAY if payload.len() < GOAWAY_BYTES_MIN => Err(FRAME_SIZE),
             frames::PRIORITY_FRAME if payload.len() != PRIORITY_BYTES => Err(FRAME_SIZE),
             frames::GOAWAY if header.stream != 0 => Err(PROTOCOL),
             frames::PRIORITY_FRAME if header.stream == 0 => Err(PROTOCOL),
             frames::PRIORITY_FRAME if depends_on_itself(header, payload) => Err(PROTOCOL),
             frames::PUSH_PROMISE => Err(PROTOCOL),
-            // Frames of extensions.
+            // Extension frames are ignored.
             _ => Ok(None),
         }
     }
@@ -162,7 +162,7 @@ impl<C> Http2<C> {
         payload: &[u8],
         routes: &Routes,
     ) -> Result<Option<Event<'a, C>>, Broken> {
-        // Streams of clients have odd numbers.
+        // Client stream IDs are odd.
         if header.stream.is_multiple_of(2) {
             return Err(PROTOCOL);
         }
@@ -207,7 +207,7 @@ impl<C> Http2<C> {
         Ok(None)
     }
 
-    /// A header block is whole. It is always read, since it may change the table.
+    /// Always decodes the block, even for a rejected stream, because it may change the dynamic table.
     fn end_block<'a>(
         &mut self,
         stream: u32,
@@ -247,22 +247,21 @@ impl<C> Http2<C> {
         }
     }
 
-    /// What a block says: mostly the same as one before.
     fn read_head(&mut self, block: &[u8], routes: &Routes) -> Result<Arc<Head>, Broken> {
-        let changes = self.decoder.changes();
-        let is_known = |known: &&KnownHead| known.changes == changes && known.block == block;
-        if let Some(known) = self.heads.iter().find(is_known) {
-            self.content_length = known.content_length;
-            return Ok(Arc::clone(&known.head));
+        let table_version = self.decoder.changes();
+        let is_hit = |cached: &&KnownHead| cached.changes == table_version && cached.block == block;
+        if let Some(cached) = self.heads.iter().find(is_hit) {
+            self.content_length = cached.content_length;
+            return Ok(Arc::clone(&cached.head));
         }
         let fields = self.decoder.decode(block).map_err(|_| COMPRESSION)?;
         self.content_length = head::content_length(&fields);
         let head = Arc::new(head::read(fields, routes, self.has_pages));
-        if self.decoder.changes() == changes && matches!(*head, Head::Call(_)) {
-            self.heads.retain(|known| known.changes == changes);
+        if self.decoder.changes() == table_version && matches!(*head, Head::Call(_)) {
+            self.heads.retain(|cached| cached.changes == table_version);
             self.heads.truncate(HEADS_KEPT - 1);
             self.heads.push_front(KnownHead {
-                changes,
+                changes: table_version,
                 block: block.to_vec(),
                 head: Arc::clone(&head),
                 content_length: self.content_length,
@@ -271,7 +270,6 @@ impl<C> Http2<C> {
         Ok(head)
     }
 
-    /// Headers on a stream that there is already: they end it.
     fn trailers<'a>(
         &mut self,
         stream: u32,
@@ -356,7 +354,7 @@ impl<C> Http2<C> {
                 self.message_bytes_max = (value as usize).saturating_sub(FAILURE_BYTES);
             }
             frames::ENABLE_PUSH if value > 1 => return Err(PROTOCOL),
-            // Frames are never larger than what every client takes.
+            // Only validated: we never send frames above the default size.
             frames::MAX_FRAME_SIZE if !MAX_FRAME_SIZE_RANGE.contains(&value) => {
                 return Err(PROTOCOL);
             }
@@ -395,7 +393,7 @@ impl<C> Http2<C> {
             return Ok(Some(Event::Ping));
         }
         if payload == SHUTDOWN_PING && self.going == Going::Asked {
-            // Whatever the client opened before it was asked not to has arrived.
+            // All streams that the client opened before it saw the first GOAWAY have arrived.
             self.going = Going::Closed;
             self.give_up(ErrorCode::None, b"");
         }
@@ -437,7 +435,7 @@ impl<C> Http2<C> {
         self.fail_stream(header.stream, error)
     }
 
-    /// Resets a stream because of an error of the client.
+    /// Resets a stream because of a client error.
     fn fail_stream<'a>(
         &mut self,
         stream: u32,
@@ -451,22 +449,22 @@ impl<C> Http2<C> {
         Ok(self.remove(stream).map(Event::Reset))
     }
 
-    /// Lets the client send so many bytes more on a stream, and on the connection.
+    /// Returns `bytes` to the receive windows of the stream and the connection.
     pub(crate) fn release(&mut self, stream: u32, bytes: usize) {
-        // What is released was received before, so it fits.
+        // Cannot overflow: the bytes were received within a `u32` window.
         let bytes = bytes as u32;
         if let Some(state) = self.streams.get_mut(stream)
             && !state.remote_ended
-            && let Some(told) = state.receive.release(bytes)
+            && let Some(increment) = state.receive.release(bytes)
         {
-            self.outbox.window_update(stream, told);
+            self.outbox.window_update(stream, increment);
         }
         self.release_connection(bytes);
     }
 
     fn release_connection(&mut self, bytes: u32) {
-        if let Some(told) = self.receive.release(bytes) {
-            self.outbox.window_update(0, told);
+        if let Some(increment) = self.receive.release(bytes) {
+            self.outbox.window_update(0, increment);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! From answers to bytes.
+//! Encodes responses and applies send flow control.
 
 use super::super::frames::{ErrorCode, PAYLOAD_BYTES_MAX};
 use super::super::head::{Refusal, percent_encode_within};
@@ -6,11 +6,12 @@ use super::super::hpack::Encoder;
 use super::super::{Body, HttpResponse, Status};
 use super::{Http2, Outbox};
 
-/// Status of an answer to headers that are too large.
+/// HTTP status "Request Header Fields Too Large".
 const TOO_LARGE: u16 = 431;
 
 impl<C> Http2<C> {
-    /// Answers a unary call. `None`: flow control holds back a part of it, and the stream stays until that is sent.
+    /// Returns the call's state, or `None` if the stream stays open because flow control blocks part of the
+    /// reply.
     pub(crate) fn answer(&mut self, stream: u32, body: Body) -> Option<C> {
         let body = self.prepare(stream, body);
         if self.fits(stream, body.written_bytes()) {
@@ -21,7 +22,7 @@ impl<C> Http2<C> {
         self.finish(stream, Ok(()))
     }
 
-    /// Answers a request for a page. `None`: as for [`answer`](Self::answer).
+    /// Returns the call's state if the stream has closed.
     pub(crate) fn answer_page(&mut self, stream: u32, response: HttpResponse) -> Option<C> {
         self.begin_page(stream, response.status, &response.headers);
         if !response.body.is_empty() {
@@ -30,7 +31,6 @@ impl<C> Http2<C> {
         self.finish(stream, Ok(()))
     }
 
-    /// Writes the response headers of a page.
     pub(crate) fn begin_page(
         &mut self,
         stream: u32,
@@ -50,7 +50,7 @@ impl<C> Http2<C> {
         self.outbox.reset(stream, ErrorCode::RefusedStream);
     }
 
-    /// Refuses a call that was not taken in.
+    /// Sends an error for a request that was never accepted as a stream.
     pub(crate) fn refuse(&mut self, stream: u32, ended: bool, refusal: &Refusal) {
         let Refusal {
             http_status,
@@ -77,7 +77,6 @@ impl<C> Http2<C> {
         }
     }
 
-    /// Sends a reply of a streaming call.
     pub(crate) fn reply(&mut self, stream: u32, body: Body) {
         let body = self.prepare(stream, body);
         self.push(stream, body);
@@ -93,7 +92,7 @@ impl<C> Http2<C> {
         }
     }
 
-    /// Writes the headers of an answer, once. Returns whether they announce gzip.
+    /// Returns whether the stream uses gzip.
     pub(super) fn begin_answer(&mut self, stream: u32) -> bool {
         let Some(state) = self.streams.get_mut(stream) else {
             return false;
@@ -107,7 +106,7 @@ impl<C> Http2<C> {
         uses_gzip
     }
 
-    /// Sends a message of a stream whose answer has begun, as flow control lets it.
+    /// The response headers must have been sent.
     pub(crate) fn push(&mut self, stream: u32, body: Body) {
         if self.fits(stream, body.written_bytes()) {
             return self.send_whole(stream, body);
@@ -127,13 +126,13 @@ impl<C> Http2<C> {
         }
     }
 
-    /// Whether nothing of a stream waits for flow control.
+    /// Whether the stream's send buffer is empty.
     pub(crate) fn is_drained(&self, stream: u32) -> bool {
         let state = self.streams.get(stream);
         state.is_none_or(|state| state.waiting_bytes() == 0)
     }
 
-    /// Ends a stream after what waits. `None`: something does.
+    /// Ends the stream after its buffered data. Returns the call's state if the stream has closed.
     pub(crate) fn finish(&mut self, stream: u32, result: Result<(), Status>) -> Option<C> {
         let state = self.streams.get_mut(stream)?;
         if let Some(waiting) = &mut state.waiting
@@ -145,7 +144,7 @@ impl<C> Http2<C> {
         self.end(stream, &result)
     }
 
-    /// Moves what waits into the outbox as far as windows and room go.
+    /// Moves buffered data into the outbox, as far as the windows and its capacity allow.
     pub(crate) fn pump(&mut self) {
         while self.send_window > 0
             && self.outbox.has_room()
@@ -155,7 +154,7 @@ impl<C> Http2<C> {
         }
     }
 
-    /// The streams all of whose data has gone out since the last time, and which were not ended.
+    /// Returns the open streams whose send buffer has emptied since the last call.
     pub(crate) fn take_drained(&mut self) -> Vec<u32> {
         std::mem::take(&mut self.drained)
     }
@@ -164,34 +163,34 @@ impl<C> Http2<C> {
         let Some(state) = self.streams.get_mut(stream) else {
             return;
         };
-        let Some(waiting) = &mut state.waiting else {
+        let Some(buffer) = &mut state.waiting else {
             return;
         };
-        waiting.queued = false;
+        buffer.queued = false;
         let window = self.send_window.min(state.send_window).max(0) as usize;
-        let mut room = window.min(PAYLOAD_BYTES_MAX);
-        while room > 0
-            && let Some(data) = waiting.take(room)
+        let mut budget = window.min(PAYLOAD_BYTES_MAX);
+        while budget > 0
+            && let Some(data) = buffer.take(budget)
         {
             self.outbox.data(stream, &data);
-            room -= data.len();
+            budget -= data.len();
             state.send_window -= data.len() as i64;
             self.send_window -= data.len() as i64;
             self.unsent -= data.len();
         }
-        if waiting.bytes > 0 {
+        if buffer.bytes > 0 {
             if state.joins_the_row() {
                 self.row.push_back(stream);
             }
             return;
         }
-        match state.waiting.take().and_then(|waiting| waiting.end) {
+        match state.waiting.take().and_then(|buffer| buffer.end) {
             Some(result) => drop(self.end(stream, &result)),
             None => self.drained.push(stream),
         }
     }
 
-    /// Whether so many bytes may go out on a stream at once. Who has waited longer goes first.
+    /// False while other streams are queued, for fairness.
     fn fits(&self, stream: u32, bytes: usize) -> bool {
         let window = self.streams.get(stream).map_or(0, |state| {
             if state.waiting_bytes() > 0 {
@@ -206,7 +205,7 @@ impl<C> Http2<C> {
             && bytes <= super::OUTBOX_BYTES_MAX
     }
 
-    /// Sends what fits.
+    /// Requires `can_send_now`.
     fn send_whole(&mut self, stream: u32, body: Body) {
         let bytes = body.written_bytes() as i64;
         self.send_window -= bytes;
@@ -214,8 +213,8 @@ impl<C> Http2<C> {
             state.send_window -= bytes;
         }
         let (head, tail, rest) = body.into_pieces();
-        for piece in [head, tail].into_iter().chain(rest.into_iter().flatten()) {
-            self.outbox.data(stream, &piece);
+        for chunk in [head, tail].into_iter().chain(rest.into_iter().flatten()) {
+            self.outbox.data(stream, &chunk);
         }
     }
 
@@ -230,7 +229,7 @@ impl<C> Http2<C> {
         None
     }
 
-    /// Writes the end of a stream and forgets it.
+    /// Writes the final frame and removes the stream.
     fn close(&mut self, stream: u32, result: &Result<(), Status>) -> Option<C> {
         let state = self.streams.remove(stream)?;
         if state.is_page {
@@ -261,7 +260,7 @@ impl<C> Http2<C> {
         Some(state.call)
     }
 
-    /// Forgets a stream that is reset.
+    /// Removes a reset stream and drops its buffered data.
     pub(super) fn remove(&mut self, stream: u32) -> Option<C> {
         let state = self.streams.remove(stream)?;
         self.unsent -= state.waiting_bytes();
@@ -271,7 +270,6 @@ impl<C> Http2<C> {
         Some(state.call)
     }
 
-    /// Tells a client that has not sent everything on a stream that nobody reads it any more.
     pub(super) fn stop_client(&mut self, stream: u32, remote_ended: bool) {
         if !remote_ended {
             self.outbox.reset(stream, ErrorCode::None);

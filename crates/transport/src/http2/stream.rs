@@ -1,4 +1,4 @@
-//! What the connection knows of one stream.
+//! The state of one HTTP/2 stream.
 
 use std::collections::VecDeque;
 
@@ -11,11 +11,11 @@ use crate::body::Rest;
 /// Largest request body that is read to its end although its page is already answered.
 const DISCARDED_BYTES_MAX: u64 = 64 * 1024;
 
-/// An open stream. `C` is what the user of the connection keeps with it.
+/// An open stream. `C` is the caller's per-stream state.
 #[derive(Debug)]
 pub(super) struct Stream<C> {
     pub(super) call: C,
-    /// What the client still takes; below 0 after it has made its windows smaller.
+    /// Can be negative after the client lowers its initial window size.
     pub(super) send_window: i64,
     pub(super) receive: ReceiveWindow,
     /// The client has sent everything.
@@ -27,49 +27,46 @@ pub(super) struct Stream<C> {
     pub(super) received_bytes: u64,
     /// Reply messages may be compressed.
     pub(super) uses_gzip: bool,
-    /// The headers of the answer are written.
     pub(super) answered: bool,
     /// The response is a page, which ends without gRPC trailers.
     pub(super) is_page: bool,
-    /// What waits for flow control.
     pub(super) waiting: Option<Box<Waiting>>,
 }
 
-/// Data that flow control has not let out yet.
+/// Data blocked by flow control.
 #[derive(Debug, Default)]
 pub(super) struct Waiting {
     pieces: VecDeque<Piece>,
-    /// Bytes in `pieces`, made or not.
+    /// Total length of `chunks`, including lazy ones.
     pub(super) bytes: usize,
-    /// How the stream ends after them.
+    /// The status to send after the data.
     pub(super) end: Option<Result<(), Status>>,
-    /// The stream stands in the row of those that may send.
+    /// The stream is in the send queue.
     pub(super) queued: bool,
 }
 
-/// A part of what waits.
 #[derive(Debug)]
 enum Piece {
     Made(Bytes),
-    /// It is made when there is room for it.
+    /// Encoded only when it can be sent.
     Unmade(Rest),
 }
 
 impl Waiting {
-    /// Takes the next bytes, at most `room`; `None` when nothing waits.
-    pub(super) fn take(&mut self, room: usize) -> Option<Bytes> {
+    /// Returns `None` if the buffer is empty.
+    pub(super) fn take(&mut self, bytes_max: usize) -> Option<Bytes> {
         loop {
             match self.pieces.front_mut()? {
-                Piece::Made(piece) => {
-                    let data = piece.split_to(piece.len().min(room));
-                    if piece.is_empty() {
+                Piece::Made(chunk) => {
+                    let data = chunk.split_to(chunk.len().min(bytes_max));
+                    if chunk.is_empty() {
                         self.pieces.pop_front();
                     }
                     self.bytes -= data.len();
                     return Some(data);
                 }
                 Piece::Unmade(rest) => match rest.next() {
-                    Some(piece) => self.pieces.push_front(Piece::Made(piece)),
+                    Some(chunk) => self.pieces.push_front(Piece::Made(chunk)),
                     None => _ = self.pieces.pop_front(),
                 },
             }
@@ -107,30 +104,27 @@ impl<C> Stream<C> {
         self.is_page && !self.remote_ended && self.received_bytes <= DISCARDED_BYTES_MAX
     }
 
-    /// Bytes that wait to be sent.
     pub(super) fn waiting_bytes(&self) -> usize {
         self.waiting.as_ref().map_or(0, |waiting| waiting.bytes)
     }
 
-    /// Adds a piece to what waits. Empty ones are left out.
-    pub(super) fn wait(&mut self, piece: Bytes) {
-        if !piece.is_empty() {
-            let waiting = self.waiting.get_or_insert_default();
-            waiting.bytes += piece.len();
-            waiting.pieces.push_back(Piece::Made(piece));
+    pub(super) fn wait(&mut self, chunk: Bytes) {
+        if !chunk.is_empty() {
+            let buffer = self.waiting.get_or_insert_default();
+            buffer.bytes += chunk.len();
+            buffer.pieces.push_back(Piece::Made(chunk));
         }
     }
 
-    /// Adds what is made when there is room for it.
     pub(super) fn wait_to_be_made(&mut self, rest: Rest) {
         if rest.bytes() > 0 {
-            let waiting = self.waiting.get_or_insert_default();
-            waiting.bytes += rest.bytes();
-            waiting.pieces.push_back(Piece::Unmade(rest));
+            let buffer = self.waiting.get_or_insert_default();
+            buffer.bytes += rest.bytes();
+            buffer.pieces.push_back(Piece::Unmade(rest));
         }
     }
 
-    /// Whether the stream should stand in the row of those that may send and does not yet.
+    /// Returns `true` if the caller must add the stream to the send queue.
     pub(super) fn joins_the_row(&mut self) -> bool {
         let may_send = self.send_window > 0;
         match &mut self.waiting {

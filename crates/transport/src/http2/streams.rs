@@ -1,24 +1,22 @@
-//! The streams of a connection, by their numbers.
+//! The open streams of a connection, by ID.
 //!
-//! Numbers ascend in the order in which streams are opened, so a new one always stands behind the others, and a list
-//! in that order is searched by halves. One that is over leaves its place empty: places go when they are the first or
-//! the last, and all at once when more are empty than taken. So opening and removing never move many, and a connection
-//! whose streams come and go takes no memory for each.
+//! IDs only increase, so a sorted deque with binary search is enough. A closed stream leaves an empty slot.
+//! Empty slots are dropped at either end, or all at once when they outnumber the open streams. So opening and
+//! closing are cheap and do not allocate in the steady state.
 //!
 //! # Invariants
 //!
-//! - Numbers ascend.
-//! - The first and the last place are taken.
-//! - `open` is the number of places that are taken.
+//! - IDs are ascending.
+//! - The first and last slots are occupied.
+//! - `open` is the number of occupied slots.
 
 use std::collections::VecDeque;
 
 use super::stream::Stream;
 
-/// So many places may be empty, and room for four times as many is never given back.
+/// This many empty slots are always tolerated, and a capacity of up to four times as many is kept.
 const STREAMS_KEPT: usize = 32;
 
-/// The open streams; see the module.
 #[derive(Debug)]
 pub(super) struct Streams<C> {
     places: VecDeque<(u32, Option<Stream<C>>)>,
@@ -29,12 +27,12 @@ impl<C> Streams<C> {
     /// Adds a stream.
     ///
     /// # Panics
-    /// When its number is not greater than those of all open streams.
+    /// If `number` is not greater than the IDs of all open streams.
     pub(super) fn open(&mut self, number: u32, stream: Stream<C>) {
         let last = self.places.back().map(|(last, _)| *last);
         assert!(
             last.is_none_or(|last| last < number),
-            "numbers of streams ascend: {number} after {last:?}"
+            "stream IDs must increase: {number} after {last:?}"
         );
         self.places.push_back((number, Some(stream)));
         self.open += 1;
@@ -45,20 +43,18 @@ impl<C> Streams<C> {
     }
 
     pub(super) fn get_mut(&mut self, number: u32) -> Option<&mut Stream<C>> {
-        let place = self.place(number)?;
-        self.places.get_mut(place)?.1.as_mut()
+        let index = self.place(number)?;
+        self.places.get_mut(index)?.1.as_mut()
     }
 
-    /// Takes a stream out.
     pub(super) fn remove(&mut self, number: u32) -> Option<Stream<C>> {
-        let place = self.place(number)?;
-        let stream = self.places.get_mut(place)?.1.take()?;
+        let index = self.place(number)?;
+        let stream = self.places.get_mut(index)?.1.take()?;
         self.open -= 1;
         self.drop_empty_places();
         Some(stream)
     }
 
-    /// How many are open.
     pub(super) fn len(&self) -> usize {
         self.open
     }
@@ -67,21 +63,19 @@ impl<C> Streams<C> {
         self.open == 0
     }
 
-    /// The open streams with their numbers, in the order in which they were opened.
+    /// Iterates in ID order.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u32, &Stream<C>)> {
         self.places
             .iter()
             .filter_map(|(number, stream)| Some((*number, stream.as_ref()?)))
     }
 
-    /// The same, to change them.
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (u32, &mut Stream<C>)> {
         self.places
             .iter_mut()
             .filter_map(|(number, stream)| Some((*number, stream.as_mut()?)))
     }
 
-    /// The open streams alone.
     pub(super) fn into_streams(self) -> impl Iterator<Item = Stream<C>> {
         self.places.into_iter().filter_map(|(_, stream)| stream)
     }
@@ -93,7 +87,7 @@ impl<C> Streams<C> {
     }
 
     fn drop_empty_places(&mut self) {
-        let is_empty = |place: &mut (u32, Option<Stream<C>>)| place.1.is_none();
+        let is_empty = |slot: &mut (u32, Option<Stream<C>>)| slot.1.is_none();
         while self.places.pop_front_if(is_empty).is_some() {}
         while self.places.pop_back_if(is_empty).is_some() {}
         let empty = self.places.len() - self.open;
@@ -131,8 +125,8 @@ mod tests {
     }
 
     fn check_invariants(streams: &Streams<u32>) {
-        let taken = |place: Option<&(u32, Option<_>)>| place.is_none_or(|place| place.1.is_some());
-        assert!(taken(streams.places.front()) && taken(streams.places.back()));
+        let occupied = |slot: Option<&(u32, Option<_>)>| slot.is_none_or(|slot| slot.1.is_some());
+        assert!(occupied(streams.places.front()) && occupied(streams.places.back()));
         assert!(streams.places.iter().is_sorted_by(|a, b| a.0 < b.0));
         assert_eq!(streams.open, streams.iter().count());
         let empty = streams.places.len() - streams.open;
@@ -141,7 +135,7 @@ mod tests {
     }
 
     proptest! {
-        /// Each step opens some streams and then takes one out of `span` at a time from a place on.
+        /// Each step opens some streams, then removes every `span`-th one starting at `from`.
         #[test]
         fn streams_are_those_that_were_opened_and_not_removed(
             steps in vec((0..100_u32, 1..4_usize, 0..200_usize), 1..12),

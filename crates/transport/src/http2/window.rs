@@ -1,34 +1,34 @@
-//! Flow control of what the server receives.
+//! Receive-side flow control.
 
 /// How much a client may still send, on one stream or on the whole connection.
 ///
-/// Invariant: `left` and `released` together are at most `full`; the rest is held by the server.
+/// Invariant: `available + released <= size`. The difference is data that the server has not processed yet.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReceiveWindow {
     full: u32,
-    /// What the client may send.
+    /// Bytes that the client may still send.
     left: u32,
-    /// What it may send too and was not told yet.
+    /// Processed bytes not yet announced in a WINDOW_UPDATE.
     released: u32,
 }
 
 impl ReceiveWindow {
-    pub(super) fn new(full: u32) -> Self {
+    pub(super) fn new(size: u32) -> Self {
         Self {
-            full,
-            left: full,
+            full: size,
+            left: size,
             released: 0,
         }
     }
 
-    /// Counts bytes that arrived. Returns whether the client was allowed to send them.
+    /// Returns `false` if `bytes` exceeds the window.
     pub(super) fn take(&mut self, bytes: u32) -> bool {
         let left = self.left.checked_sub(bytes);
         self.left = left.unwrap_or(self.left);
         left.is_some()
     }
 
-    /// Counts bytes that are worked off. Returns what to tell the client: nothing until it is worth a frame.
+    /// Releases processed bytes. Returns the WINDOW_UPDATE increment once half the window has been released.
     pub(super) fn release(&mut self, bytes: u32) -> Option<u32> {
         self.released += bytes;
         if self.released < self.full / 2 {
@@ -49,7 +49,7 @@ mod tests {
         assert!(window.take(60));
         assert!(!window.take(41));
         assert_eq!(window.release(49), None);
-        assert!(!window.take(41), "what it was not told it may not send");
+        assert!(!window.take(41), "released bytes count only once announced");
         assert_eq!(window.release(11), Some(60));
         assert!(window.take(100));
         assert!(!window.take(1));

@@ -14,8 +14,8 @@ use kvorum_metrics::Metrics;
 
 fn caller() -> (Caller, Arc<Seen>, Metrics) {
     let echo = Echo::new();
-    let (seen, metrics) = (Arc::clone(&echo.seen), Metrics::new(false));
-    (Caller::new(Arc::new(echo), &metrics), seen, metrics)
+    let (recorded, metrics) = (Arc::clone(&echo.seen), Metrics::new(false));
+    (Caller::new(Arc::new(echo), &metrics), recorded, metrics)
 }
 
 fn context() -> CallContext {
@@ -72,10 +72,10 @@ fn unary_calls_return_replies_and_errors() {
 #[test]
 fn reads_run_in_the_callers_task() {
     run(async {
-        let (caller, seen, _) = caller();
+        let (caller, recorded, _) = caller();
         let call = caller.call("/test.Echo/Hold", context(), Bytes::new());
         let confirm = async {
-            let (_, reply) = seen.held.lock().unwrap().pop().unwrap();
+            let (_, reply) = recorded.held.lock().unwrap().pop().unwrap();
             let confirming = thread::spawn(move || {
                 let here = thread::current().id();
                 reply.run(move || {
@@ -93,12 +93,12 @@ fn reads_run_in_the_callers_task() {
 #[test]
 fn deadlines_end_calls_and_notify_the_service() {
     run(async {
-        let (caller, seen, _) = caller();
+        let (caller, recorded, _) = caller();
         let late = caller
             .call("/test.Echo/Hold", short_deadline(), Bytes::new())
             .await;
         assert_eq!(late.unwrap_err().code(), Code::DeadlineExceeded);
-        let (_, reply) = seen.held.lock().unwrap().pop().unwrap();
+        let (_, reply) = recorded.held.lock().unwrap().pop().unwrap();
         reply.closed().await;
         let mut stream = caller.open("/test.Echo/Bidi", short_deadline()).unwrap();
         let StreamEvent::End(Err(status)) = stream.next().await else {
@@ -106,7 +106,7 @@ fn deadlines_end_calls_and_notify_the_service() {
         };
         assert_eq!(status.code(), Code::DeadlineExceeded);
         drop(stream);
-        assert_eq!(seen.closed.load(Ordering::SeqCst), 1);
+        assert_eq!(recorded.closed.load(Ordering::SeqCst), 1);
     });
 }
 
@@ -131,41 +131,41 @@ fn streams_deliver_replies_and_the_final_status() {
 #[test]
 fn requests_wait_while_the_service_is_busy() {
     run(async {
-        let (caller, seen, _) = caller();
+        let (caller, recorded, _) = caller();
         let mut stream = caller.open("/test.Echo/Greedy", context()).unwrap();
         for _ in 0..STREAM_REQUESTS_MAX {
             assert!(stream.send(Bytes::new()));
         }
         assert!(!stream.send(Bytes::new()));
         stream.finish();
-        assert_eq!(seen.finished.load(Ordering::SeqCst), 0);
-        let credits = std::mem::take(&mut *seen.credits.lock().unwrap());
+        assert_eq!(recorded.finished.load(Ordering::SeqCst), 0);
+        let credits = std::mem::take(&mut *recorded.credits.lock().unwrap());
         let working = thread::spawn(move || drop(credits));
         assert!(matches!(stream.next().await, StreamEvent::Ready));
         working.join().unwrap();
-        assert_eq!(seen.credits.lock().unwrap().len(), 1);
-        assert_eq!(seen.finished.load(Ordering::SeqCst), 1);
+        assert_eq!(recorded.credits.lock().unwrap().len(), 1);
+        assert_eq!(recorded.finished.load(Ordering::SeqCst), 1);
     });
 }
 
 #[test]
 fn a_full_stream_continues_when_it_is_read() {
     run(async {
-        let (caller, seen, _) = caller();
+        let (caller, recorded, _) = caller();
         let mut stream = caller.open("/test.Echo/Flood", context()).unwrap();
         stream.send(Bytes::new());
         // A server-streaming call has exactly one request.
-        assert_eq!(seen.finished.load(Ordering::SeqCst), 1);
+        assert_eq!(recorded.finished.load(Ordering::SeqCst), 1);
         stream.send(Bytes::new());
         stream.finish();
-        assert_eq!(seen.finished.load(Ordering::SeqCst), 1);
+        assert_eq!(recorded.finished.load(Ordering::SeqCst), 1);
         let mut empty = caller.open("/test.Echo/Flood", context()).unwrap();
         empty.finish();
         assert!(matches!(empty.next().await, StreamEvent::End(Err(_))));
-        let at_first = seen.flooded.load(Ordering::SeqCst);
+        let at_first = recorded.flooded.load(Ordering::SeqCst);
         for _ in 0..at_first / FLOOD_MESSAGE_BYTES + 1 {
             assert!(matches!(stream.next().await, StreamEvent::Reply(_)));
         }
-        assert!(seen.flooded.load(Ordering::SeqCst) > at_first);
+        assert!(recorded.flooded.load(Ordering::SeqCst) > at_first);
     });
 }

@@ -1,4 +1,4 @@
-//! A server around the echo service, and clients of it.
+//! A test server for the echo service, and a client for it.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ pub(super) fn run(test: impl Future<Output = ()>) {
     runtime.block_on(async {
         tokio::time::timeout(HANG, test)
             .await
-            .expect("the test hangs");
+            .expect("test timed out");
     });
 }
 
@@ -62,17 +62,17 @@ pub(super) struct TestServer {
     pub(super) server: Server,
 }
 
-/// A server on a free port; `change` changes its settings.
-pub(super) fn start(change: impl FnOnce(&mut Settings)) -> TestServer {
-    start_at(Address::Tcp("127.0.0.1:0".to_owned()), change)
+/// Listens on a free port.
+pub(super) fn start(configure: impl FnOnce(&mut Settings)) -> TestServer {
+    start_at(Address::Tcp("127.0.0.1:0".to_owned()), configure)
 }
 
-pub(super) fn start_at(address: Address, change: impl FnOnce(&mut Settings)) -> TestServer {
+pub(super) fn start_at(address: Address, configure: impl FnOnce(&mut Settings)) -> TestServer {
     let echo = Echo::new();
-    let seen = Arc::clone(&echo.seen);
+    let recorded = Arc::clone(&echo.seen);
     let metrics = Arc::new(Metrics::new(false));
     let mut settings = Settings::new(Arc::clone(&metrics));
-    change(&mut settings);
+    configure(&mut settings);
     let listener = Listener::bind(ListenerConfig {
         address,
         side: Side::Client,
@@ -89,7 +89,7 @@ pub(super) fn start_at(address: Address, change: impl FnOnce(&mut Settings)) -> 
     };
     TestServer {
         address,
-        seen,
+        seen: recorded,
         metrics,
         server: Server::start(vec![listener], settings),
     }
@@ -97,7 +97,7 @@ pub(super) fn start_at(address: Address, change: impl FnOnce(&mut Settings)) -> 
 
 impl TestServer {
     pub(super) async fn connect(&self) -> Client {
-        // A thousand small answers that are not read yet are too many for the library's default.
+        // The `h2` default is too low for a thousand small unread replies.
         self.connect_with(h2::client::Builder::new().data_frame_budget(1 << 30))
             .await
     }
@@ -120,7 +120,6 @@ impl TestServer {
     }
 }
 
-/// The answer to a call.
 #[derive(Debug)]
 pub(super) struct Answer {
     pub(super) http_status: u16,
@@ -148,7 +147,6 @@ pub(super) struct Client {
     pub(super) ended: tokio::task::JoinHandle<Option<h2::Error>>,
 }
 
-/// A message with its prefix.
 pub(super) fn framed(message: &[u8]) -> Bytes {
     let mut frame = BytesMut::new();
     frame.put_u8(0);
@@ -158,7 +156,7 @@ pub(super) fn framed(message: &[u8]) -> Bytes {
 }
 
 impl Client {
-    /// Begins a call of `/test.Echo/NAME`, or of a whole path.
+    /// `name` is a method of `test.Echo` or a full path.
     pub(super) async fn begin(
         &self,
         name: &str,
@@ -180,7 +178,7 @@ impl Client {
         sender.send_request(request.body(()).unwrap(), false)
     }
 
-    /// A whole call that sends `data` as it is.
+    /// Makes a call that sends `data` without adding a prefix.
     pub(super) async fn send(
         &self,
         name: &str,
@@ -193,12 +191,10 @@ impl Client {
         collect(response).await
     }
 
-    /// A whole unary call.
     pub(super) async fn call(&self, name: &str, message: &[u8]) -> Answer {
         self.send(name, &[], framed(message)).await.unwrap()
     }
 
-    /// Proves that the connection still works.
     pub(super) async fn assert_usable(&self) {
         assert_eq!(
             self.call("Echo", b"still here").await.message(),
@@ -207,14 +203,13 @@ impl Client {
     }
 }
 
-/// Reads an answer to its end.
 pub(super) async fn collect(response: h2::client::ResponseFuture) -> Result<Answer, h2::Error> {
     let (head, mut body) = response.await?.into_parts();
     let mut data = BytesMut::new();
-    while let Some(piece) = body.data().await {
-        let piece = piece?;
-        body.flow_control().release_capacity(piece.len())?;
-        data.extend_from_slice(&piece);
+    while let Some(chunk) = body.data().await {
+        let chunk = chunk?;
+        body.flow_control().release_capacity(chunk.len())?;
+        data.extend_from_slice(&chunk);
     }
     let trailers = trailers(&mut body).await?;
     let trailers = if trailers.is_empty() {
@@ -241,25 +236,24 @@ pub(super) async fn trailers(body: &mut RecvStream) -> Result<HeaderMap, h2::Err
 }
 
 /// Reads one message of a stream; `None` at its end.
-pub(super) async fn next_message(body: &mut RecvStream, left: &mut BytesMut) -> Option<Bytes> {
+pub(super) async fn next_message(body: &mut RecvStream, buffer: &mut BytesMut) -> Option<Bytes> {
     loop {
-        if let Some((prefix, _)) = left.split_first_chunk::<5>() {
+        if let Some((prefix, _)) = buffer.split_first_chunk::<5>() {
             let length = u32::from_be_bytes([prefix[1], prefix[2], prefix[3], prefix[4]]) as usize;
-            if left.len() >= 5 + length {
-                return Some(left.split_to(5 + length).split_off(5).freeze());
+            if buffer.len() >= 5 + length {
+                return Some(buffer.split_to(5 + length).split_off(5).freeze());
             }
         }
-        let piece = body.data().await?.unwrap();
-        body.flow_control().release_capacity(piece.len()).unwrap();
-        left.extend_from_slice(&piece);
+        let chunk = body.data().await?.unwrap();
+        body.flow_control().release_capacity(chunk.len()).unwrap();
+        buffer.extend_from_slice(&chunk);
     }
 }
 
-/// Sends bytes on a bare connection and returns everything until the server closes it.
 pub(super) async fn exchange(mut socket: TcpStream, bytes: &[u8]) -> Vec<u8> {
-    // The server may have closed already, which is what the caller wants to see.
+    // Errors are expected if the server has already closed the connection.
     let _ = socket.write_all(bytes).await;
-    let mut answer = Vec::new();
-    let _ = socket.read_to_end(&mut answer).await;
-    answer
+    let mut response = Vec::new();
+    let _ = socket.read_to_end(&mut response).await;
+    response
 }

@@ -1,4 +1,4 @@
-//! A service whose calls do what their test needs.
+//! A test service with one method per behavior under test.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
@@ -28,19 +28,18 @@ const fn method(path: &'static str, kind: MethodKind) -> Method {
 /// Message size of `Flood`.
 pub(super) const FLOOD_MESSAGE_BYTES: usize = 10_000;
 
-/// Message size of `Here`, whose answers are made in the turn of their request.
+/// Reply size of `Here`, which encodes its replies inline.
 pub(super) const HERE_BYTES: usize = 1 << 20;
 
-/// What the tests look at.
 #[derive(Default)]
 pub(crate) struct Seen {
     /// Sinks of `Hold`, in order.
     pub(super) held: Mutex<Vec<(Call, ReplySink)>>,
-    /// Credits of `Greedy`.
+    /// Request permits that `Greedy` holds on to.
     pub(super) credits: Mutex<Vec<Credit>>,
     /// Bytes that `Flood` has sent.
     pub(super) flooded: AtomicUsize,
-    /// Answers that `Here` has made.
+    /// Number of replies that `Here` has encoded.
     pub(super) ran_here: AtomicUsize,
     pub(super) room_calls: AtomicUsize,
     pub(super) finished: AtomicUsize,

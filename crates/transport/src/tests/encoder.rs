@@ -1,4 +1,4 @@
-//! Requests as bytes, with all the freedom that clients have in writing them.
+//! Encodes requests in every way that HPACK and HTTP/2 allow.
 
 use std::collections::VecDeque;
 
@@ -7,16 +7,15 @@ use crate::frames::{
 };
 use crate::hpack;
 
-/// Bytes of an entry of the dynamic table beside its name and value.
+/// Per-entry overhead in the dynamic table.
 const ENTRY_BYTES: usize = 32;
 
-/// Size of the dynamic table while nobody says otherwise.
+/// Default size of the dynamic table.
 pub(super) const TABLE_BYTES: usize = 4096;
 
-/// How a field is written.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Style {
-    /// 0: literal that enters the table, 1: one that does not, 2: one that never may.
+    /// 0: incremental indexing, 1: without indexing, 2: never indexed.
     pub(super) literal: usize,
     /// Whether a reference to the whole field is used where the table has one.
     pub(super) refer: bool,
@@ -25,7 +24,7 @@ pub(super) struct Style {
     pub(super) spell: bool,
 }
 
-/// How a request is cut into frames.
+/// How a header block is split into frames.
 #[derive(Clone, Debug)]
 pub(super) struct Framing {
     pub(super) fragment_bytes: usize,
@@ -35,7 +34,7 @@ pub(super) struct Framing {
     pub(super) table_bytes: Option<usize>,
 }
 
-/// What a client asks for, and how it writes that down.
+/// The headers of a request and how to encode them.
 #[derive(Clone, Debug)]
 pub(super) struct Request {
     pub(super) authority: &'static str,
@@ -44,7 +43,6 @@ pub(super) struct Request {
     pub(super) framing: Framing,
 }
 
-/// A client's compression of headers, as RFC 7541 describes it.
 pub(super) struct Encoder {
     table: VecDeque<(String, String)>,
     table_bytes_max: usize,
@@ -74,10 +72,10 @@ impl Encoder {
     fn field(&mut self, name: &str, value: &str, style: Style, block: &mut Vec<u8>) {
         const STATIC_ENTRIES: usize = 61;
         let known = self.table.iter().position(|(n, v)| n == name && v == value);
-        if let Some(place) = known
+        if let Some(position) = known
             && style.refer
         {
-            return hpack::write_integer(0x80, 7, STATIC_ENTRIES + 1 + place, block);
+            return hpack::write_integer(0x80, 7, STATIC_ENTRIES + 1 + position, block);
         }
         let index = match name {
             ":authority" => 1,
@@ -132,10 +130,10 @@ impl Encoder {
 impl Framing {
     fn cut(&self, block: &[u8], stream: u32) -> Vec<u8> {
         let mut frames = Vec::new();
-        let mut pieces = block.chunks(self.fragment_bytes).peekable();
+        let mut fragments = block.chunks(self.fragment_bytes).peekable();
         let mut kind = HEADERS;
-        while let Some(piece) = pieces.next() {
-            let mut flags = if pieces.peek().is_none() {
+        while let Some(fragment) = fragments.next() {
+            let mut flags = if fragments.peek().is_none() {
                 END_HEADERS
             } else {
                 0
@@ -152,7 +150,7 @@ impl Framing {
                     payload.extend_from_slice(&[0, 0, 0, 0, 16]);
                 }
             }
-            payload.extend_from_slice(piece);
+            payload.extend_from_slice(fragment);
             if kind == HEADERS {
                 payload.resize(payload.len() + usize::from(self.padding.unwrap_or(0)), 0);
             }

@@ -1,4 +1,4 @@
-//! Bounds on what slow readers and eager writers may cost.
+//! Tests of backpressure against slow readers and fast writers.
 
 use std::sync::atomic::Ordering;
 
@@ -13,7 +13,7 @@ use crate::frames::{DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE, SETTINGS};
 use crate::{Body, Capacity, STREAM_QUEUED_BYTES_MAX, STREAM_QUEUED_MESSAGES_MAX};
 use crate::{STREAM_REQUESTS_MAX, StreamSink};
 
-/// What HTTP/2 itself may hold for a stream: the client's window, and what waits to be written.
+/// Bytes of a stream beyond its reply queue: the client's window plus the send buffer.
 const BELOW_BYTES: usize = 64 * 1024 + 128 * 1024;
 
 #[test]
@@ -24,7 +24,7 @@ fn stream_that_never_reads_costs_bounded_memory() {
         let (response, mut body) = client.begin("Flood", &[]).await.unwrap();
         body.send_data(framed(b""), true).unwrap();
         let mut replies = response.await.unwrap().into_body();
-        // Other calls go on beside it; small ones, since the client's connection window is used up.
+        // Other clients are still served. This client's connection window is exhausted.
         let other = server.connect().await;
         for _ in 0..100 {
             other.assert_usable().await;
@@ -35,7 +35,7 @@ fn stream_that_never_reads_costs_bounded_memory() {
             flooded >= STREAM_QUEUED_BYTES_MAX && flooded <= bound,
             "{flooded}"
         );
-        // A reader that wakes up gets everything, and room returns.
+        // Once the client reads, the service is told to continue.
         let mut left = BytesMut::new();
         for _ in 0..1000 {
             let message = next_message(&mut replies, &mut left).await.unwrap();
@@ -76,16 +76,16 @@ fn answers_made_at_once_are_no_more_than_may_wait() {
             body.send_data(framed(b""), true).unwrap();
             responses.push(response);
         }
-        // Nobody reads, so what was made waits.
-        let made = || server.seen.ran_here.load(Ordering::SeqCst);
-        while made() * HERE_BYTES <= UNSENT_BYTES_MAX {
+        // The client does not read, so the replies pile up.
+        let encoded = || server.seen.ran_here.load(Ordering::SeqCst);
+        while encoded() * HERE_BYTES <= UNSENT_BYTES_MAX {
             other.assert_usable().await;
         }
         other.assert_usable().await;
         assert!(
-            made() * HERE_BYTES <= UNSENT_BYTES_MAX + HERE_BYTES,
-            "{} are made",
-            made()
+            encoded() * HERE_BYTES <= UNSENT_BYTES_MAX + HERE_BYTES,
+            "{} replies were encoded",
+            encoded()
         );
         let reading: Vec<_> = responses
             .into_iter()
@@ -95,11 +95,12 @@ fn answers_made_at_once_are_no_more_than_may_wait() {
             let answer = answer.await.unwrap().unwrap();
             assert_eq!(answer.message().len(), HERE_BYTES);
         }
-        assert_eq!(made(), 60);
+        assert_eq!(encoded(), 60);
     });
 }
 
-/// Twice the limit was made when requests arrived with the preface, or when queued reads preceded immediate ones.
+/// Guards against buffering twice the limit when requests arrive with the preface or deferred reads precede
+/// inline ones.
 #[test]
 fn reply_limit_holds_for_any_order_of_reads() {
     const FIRST: &[u8] = b"\x83\x86\x44\x0f/test.Echo/Here\x5f\x10application/grpc";
@@ -118,9 +119,9 @@ fn reply_limit_holds_for_any_order_of_reads() {
             socket.write_all(&bytes).await.unwrap();
             // The server writes only after it has handled everything that it has read.
             socket.read_u8().await.unwrap();
-            let made = || server.seen.ran_here.load(Ordering::SeqCst);
-            wait_until(|| made() * HERE_BYTES > UNSENT_BYTES_MAX).await;
-            assert_eq!(made(), UNSENT_BYTES_MAX / HERE_BYTES + 1, "{queued} queued");
+            let encoded = || server.seen.ran_here.load(Ordering::SeqCst);
+            wait_until(|| encoded() * HERE_BYTES > UNSENT_BYTES_MAX).await;
+            assert_eq!(encoded(), UNSENT_BYTES_MAX / HERE_BYTES + 1, "{queued} queued");
         }
     });
 }
@@ -149,7 +150,7 @@ fn requests_beyond_the_credit_wait_in_the_connection() {
     });
 }
 
-/// Bytes that a failed stream had not consumed were never returned to the connection's window, which stalled at last.
+/// Leaking the unconsumed bytes of failed streams would eventually stall the connection.
 #[test]
 fn failed_streams_return_their_bytes_to_the_connection_window() {
     run(async {

@@ -1,4 +1,4 @@
-//! Clients that are broken or mean harm.
+//! Tests with broken and malicious clients.
 
 use std::time::Duration;
 
@@ -12,7 +12,6 @@ const SETTINGS: &[u8] = &[0, 0, 0, 4, 0, 0, 0, 0, 0];
 const SETTINGS_ACK: &[u8] = &[0, 0, 0, 4, 1, 0, 0, 0, 0];
 const PING: &[u8] = &[0, 0, 8, 6, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8];
 
-/// The start of a client's half of a connection, then `frames` again and again.
 fn opened(frames: &[u8], times: usize) -> Vec<u8> {
     let mut bytes = PREFACE.to_vec();
     bytes.extend_from_slice(SETTINGS);
@@ -29,7 +28,7 @@ fn contains(bytes: &[u8], part: &[u8]) -> bool {
 #[test]
 fn rubbish_closes_the_connection_and_nothing_else() {
     run(async {
-        // Long enough for a client that means well, on a machine that is busy with something else.
+        // Long enough for a well-behaved client on a loaded machine.
         let server = start(|settings| settings.sniff_timeout = Duration::from_secs(3));
         let client = server.connect().await;
         client.assert_usable().await;
@@ -38,7 +37,7 @@ fn rubbish_closes_the_connection_and_nothing_else() {
             b"\0\0\0\0\0\0\0\0",
             b"hello",
             b"PRI * HTTP/2.0\r\n\r\nXX\r\n\r\n",
-            // Those below stop in the middle and are closed when their time is up.
+            // The remaining inputs are incomplete and time out.
             b"PRI * HTTP",
             b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
             b"GE",
@@ -61,7 +60,7 @@ fn broken_frames_close_their_connection() {
     run(async {
         let server = start(|_| {});
         let cases: &[&[u8]] = &[
-            // A frame larger than allowed, data on a stream that is not open, a header block that is none.
+            // Oversized frame, data on an idle stream, invalid header block, short ping.
             &[0xff, 0xff, 0xff, 0, 0, 0, 0, 0, 1],
             &[0, 0, 1, 0, 0, 0, 0, 0, 5, 42],
             &[0, 0, 3, 1, 5, 0, 0, 0, 1, 0xff, 0xff, 0xff],
@@ -97,7 +96,7 @@ fn flood_of_settings_is_answered_without_growth() {
     run(async {
         let server = start(|_| {});
         let mut bytes = opened(SETTINGS, 10_000);
-        // A frame that ends the connection, so that the exchange ends.
+        // An invalid frame makes the server close the connection.
         bytes.extend_from_slice(&[0, 0, 3, 6, 0, 0, 0, 0, 0, 1, 2, 3]);
         let answer = exchange(server.raw().await, &bytes).await;
         assert!(contains(&answer, SETTINGS_ACK));
@@ -146,7 +145,6 @@ fn too_large_headers_are_refused_and_the_connection_stays() {
     });
 }
 
-/// Answers pings of the server, one after the other.
 async fn answer_pings(mut socket: TcpStream, count: usize) {
     const HEAD_BYTES: usize = 9;
     const PING_KIND: u8 = 6;
@@ -172,20 +170,19 @@ async fn answer_pings(mut socket: TcpStream, count: usize) {
 
 #[test]
 fn dead_client_is_found_by_pings() {
-    let often = |timeout| {
+    let start_with_timeout = |timeout| {
         start(move |settings| {
             settings.keepalive_interval = Duration::from_millis(20);
             settings.keepalive_timeout = timeout;
         })
     };
     run(async {
-        // It never answers the ping, so the server closes.
-        let server = often(Duration::from_millis(20));
+        // This client never acknowledges the ping.
+        let server = start_with_timeout(Duration::from_millis(20));
         let answer = exchange(server.raw().await, &opened(b"", 0)).await;
         assert!(contains(&answer, &[0, 0, 8, 6, 0, 0, 0, 0, 0]));
-        // A living one stays: the next ping is for one whose answer to the last one came. It has all the time that it
-        // takes for that, since the machine may be busy with something else.
-        let server = often(HANG);
+        // A responsive client stays connected. The timeout is generous for loaded machines.
+        let server = start_with_timeout(HANG);
         answer_pings(server.raw().await, 10).await;
         server.connect().await.assert_usable().await;
     });

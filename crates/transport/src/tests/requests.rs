@@ -1,4 +1,4 @@
-//! Requests however clients write them.
+//! Tests that every valid encoding of a request is accepted.
 
 use proptest::prelude::{Just, Strategy, any, prop_oneof, proptest};
 use proptest::sample::{Index, select};
@@ -12,7 +12,7 @@ use crate::head::Head;
 use crate::http2::{Event, Http2};
 use crate::routes::Routes;
 
-/// Authorities that clients send, and worse ones. The first three are valid by the rules of URIs.
+/// Authorities that real clients send, and more extreme ones. Only the first three are valid in URIs.
 const AUTHORITIES: [&str; 9] = [
     "localhost:2379",
     "[::1]:2379",
@@ -25,30 +25,29 @@ const AUTHORITIES: [&str; 9] = [
     "/",
 ];
 
-/// The start of a client's half of a connection.
 fn opening() -> Vec<u8> {
     [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat()
 }
 
-/// The metadata of each request in `bytes` that arrive cut at `cuts`, in order.
+/// Feeds `bytes`, split at `cuts`, and returns the metadata of each request.
 fn read(bytes: &[u8], cuts: &[usize]) -> Vec<Vec<(String, String)>> {
     let routes = Routes::new(&Echo::new());
     let mut http2 = Http2::new(u32::MAX, false);
     let mut requests = Vec::new();
-    let mut torn = Vec::new();
+    let mut buffered = Vec::new();
     let mut start = 0;
     for cut in cuts.iter().copied().chain([bytes.len()]) {
-        torn.extend_from_slice(&bytes[start..cut]);
+        buffered.extend_from_slice(&bytes[start..cut]);
         start = cut;
-        let mut rest = &torn[..];
-        while let Some(event) = http2.next(&mut rest, &routes).expect("nothing is wrong") {
+        let mut rest = &buffered[..];
+        while let Some(event) = http2.next(&mut rest, &routes).expect("the frames are valid") {
             let Event::Call {
                 stream,
                 head,
                 ended,
             } = event
             else {
-                panic!("nothing but calls");
+                panic!("expected a call event");
             };
             let Head::Call(call) = &*head else {
                 panic!("{head:?}");
@@ -56,7 +55,7 @@ fn read(bytes: &[u8], cuts: &[usize]) -> Vec<Vec<(String, String)>> {
             http2.open(stream, ended, ());
             requests.push(call.metadata.to_pairs());
         }
-        torn = rest.to_vec();
+        buffered = rest.to_vec();
     }
     requests
 }
@@ -142,8 +141,7 @@ fn encode(requests: &[Request]) -> Vec<u8> {
 }
 
 proptest! {
-    /// Whatever the compression and however the bytes are cut, what a client wrote is what is read: the dynamic
-    /// tables of both stay in step.
+    /// Also checks that the two dynamic tables stay in sync.
     #[test]
     fn what_a_client_wrote_is_read(
         requests in proptest::collection::vec(request(&AUTHORITIES), 1..12),
@@ -156,9 +154,8 @@ proptest! {
         assert_eq!(read(&bytes[PREFACE.len()..], &cuts), expected(&requests));
     }
 
-    /// Rubbish ends the connection or is waited for; nothing panics.
     #[test]
-    fn rubbish_is_judged(rest in proptest::collection::vec(any::<u8>(), 0..500)) {
+    fn random_frames_never_panic(rest in proptest::collection::vec(any::<u8>(), 0..500)) {
         let routes = Routes::new(&Echo::new());
         let mut http2: Http2<()> = Http2::new(u32::MAX, false);
         let bytes = [frame(SETTINGS, 0, 0, &[]), rest].concat();

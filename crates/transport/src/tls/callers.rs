@@ -1,4 +1,4 @@
-//! Whose certificates are taken of those who call.
+//! Verifies client certificates.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,12 +13,12 @@ use rustls::server::danger::ClientCertVerifier;
 
 use super::{Allowed, TlsError};
 
-/// Takes callers whose certificate leads to an authority of this file, or of the system, and whose names are allowed. A
-/// certificate of the file itself is taken too: one certificate for all members, an authority by itself, is a simple way to
-/// keep everybody else out.
+/// Accepts certificates with an allowed name that chain to a CA in `ca_file`, or to a system CA if there is
+/// no file. A certificate that is itself in the file is also accepted, so all members can share one
+/// self-signed certificate.
 ///
 /// # Errors
-/// The file cannot be used, or there is no authority.
+/// The file is unusable or there is no CA.
 pub(super) fn verifier(
     ca_file: Option<&Path>,
     allowed: Allowed,
@@ -33,11 +33,11 @@ pub(super) fn verifier(
         .map_err(|_| TlsError::NoAuthority)?;
     let named = ca_file.map(|_| trusted.clone()).unwrap_or_default();
     let authorities = Authorities::new(trusted, algorithms);
-    let judge = move |chain: &PresentedChain<'_>, found: Finding| {
-        if !trust::is_named(&named, chain.leaf, &found) {
-            authorities.verify_like_go(chain, Purpose::Client, found)?;
+    let verify = move |chain: &PresentedChain<'_>, result: Finding| {
+        if !trust::is_named(&named, chain.leaf, &result) {
+            authorities.verify_like_go(chain, Purpose::Client, result)?;
         }
         allowed.check(chain.leaf)
     };
-    Ok(judged::caller_chain(by_issuer, judge))
+    Ok(judged::caller_chain(by_issuer, verify))
 }

@@ -1,6 +1,6 @@
-//! What is read of a certificate beside what its verification needs, and lists of revoked ones.
+//! Parses names and serial numbers from certificates and revocation lists.
 //!
-//! Nothing that is read here is trusted: what does not fit is refused.
+//! The input is untrusted; anything malformed is rejected.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -11,36 +11,35 @@ use x509_parser::prelude::FromDer as _;
 use x509_parser::revocation_list::CertificateRevocationList;
 use x509_parser::x509::X509Name;
 
-/// The number that an authority gives a certificate: big-endian, without zeros in front.
+/// Big-endian, without leading zeros.
 pub(super) type Serial = Vec<u8>;
 
-/// Of whom a certificate is.
+/// The serial number and names of a certificate.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Certificate {
-    /// Its number.
     pub(super) serial: Serial,
     /// The last common name of its subject; empty when there is none.
     pub(super) common_name: String,
-    /// Names of hosts.
+    /// DNS subject alternative names.
     pub(super) hosts: Vec<String>,
-    /// Addresses of hosts.
+    /// IP subject alternative names.
     pub(super) addresses: Vec<IpAddr>,
 }
 
 impl Certificate {
-    /// Reads a certificate in DER; `None` for something else.
+    /// Returns `None` if `der` is not a valid certificate.
     pub(super) fn read(der: &[u8]) -> Option<Self> {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
-        let mut read = Self {
+        let mut identity = Self {
             serial: serial(certificate.raw_serial()),
             common_name: common_name(certificate.subject())?,
             ..Self::default()
         };
         let names = certificate.subject_alternative_name().ok()?;
         for name in names.iter().flat_map(|names| &names.value.general_names) {
-            read.add(name)?;
+            identity.add(name)?;
         }
-        Some(read)
+        Some(identity)
     }
 
     fn add(&mut self, name: &GeneralName<'_>) -> Option<()> {
@@ -54,7 +53,7 @@ impl Certificate {
     }
 }
 
-/// The numbers in a list of revoked certificates in DER; `None` for something else.
+/// Returns `None` if `der` is not a valid CRL.
 pub(super) fn revoked(der: &[u8]) -> Option<BTreeSet<Serial>> {
     let (_, list) = CertificateRevocationList::from_der(der).ok()?;
     let revoked = list.iter_revoked_certificates();
@@ -96,7 +95,7 @@ mod tests {
 
     fn made(names: &[&str], common_name: &str, serial: &[u8]) -> CertifiedIssuer<'static, KeyPair> {
         let names: Vec<String> = names.iter().map(|&name| name.to_owned()).collect();
-        let mut params = CertificateParams::new(names).expect("names");
+        let mut params = CertificateParams::new(names).expect("valid names");
         params
             .distinguished_name
             .push(DnType::OrganizationName, "org");
@@ -105,8 +104,8 @@ mod tests {
             .push(DnType::CommonName, common_name);
         params.serial_number = Some(SerialNumber::from_slice(serial));
         params.key_usages = vec![KeyUsagePurpose::CrlSign, KeyUsagePurpose::KeyCertSign];
-        let key = KeyPair::generate().expect("a key");
-        CertifiedIssuer::self_signed(params, key).expect("a certificate")
+        let key = KeyPair::generate().expect("generate key");
+        CertifiedIssuer::self_signed(params, key).expect("sign certificate")
     }
 
     fn list(serials: &[&[u8]]) -> Vec<u8> {
@@ -125,7 +124,7 @@ mod tests {
             key_identifier_method: KeyIdMethod::Sha256,
         };
         let issuer = made(&[], "ca", &[1]);
-        let list = params.signed_by(&issuer).expect("a list");
+        let list = params.signed_by(&issuer).expect("sign CRL");
         list.der().to_vec()
     }
 
@@ -136,7 +135,7 @@ mod tests {
             "n\u{e4}me",
             &[0x81, 2, 3],
         );
-        let read = Certificate::read(certificate.der()).expect("a certificate");
+        let read = Certificate::read(certificate.der()).expect("valid certificate");
         let addresses: [IpAddr; 2] = ["10.0.0.1", "::1"].map(|text| text.parse().expect(text));
         assert_eq!(
             read,
@@ -151,16 +150,16 @@ mod tests {
 
     #[test]
     fn a_list_tells_what_was_revoked() {
-        let read = revoked(&list(&[&[0, 0x81, 2], &[7]])).expect("a list");
+        let read = revoked(&list(&[&[0, 0x81, 2], &[7]])).expect("valid CRL");
         assert_eq!(
             read.into_iter().collect::<Vec<_>>(),
             [vec![7], vec![0x81, 2]]
         );
         assert!(revoked(&list(&[])).is_some_and(|read| read.is_empty()));
-        // A certificate is no list, and a list no certificate.
+        // Certificates and CRLs are not mistaken for each other.
         assert_eq!(revoked(made(&["a"], "a", &[1]).der()), None);
         assert_eq!(Certificate::read(&list(&[&[1]])), None);
-        // Half a list would let in whom the other half keeps out.
+        // Accepting a truncated CRL would admit revoked clients.
         let whole = list(&[&[1], &[2]]);
         for bytes in 0..whole.len() {
             assert_eq!(revoked(&whole[..bytes]), None, "{bytes}");

@@ -1,4 +1,4 @@
-//! Handshakes with those who are called.
+//! Client-side TLS handshakes.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -19,16 +19,16 @@ use super::protocols::Protocols;
 use super::reload::Reloadable;
 use super::{Allowed, HANDSHAKE_TIMEOUT, TlsError, TlsOptions};
 
-/// TLS of calls to others.
+/// TLS configuration for outgoing connections.
 #[derive(Debug, Default)]
 pub struct TlsClient {
     options: TlsOptions,
-    /// Made at the first call with TLS: a member that makes none need not read what the system trusts.
+    /// Built on first use, so that a member without TLS never loads the system CAs.
     config: OnceLock<Reloadable<ClientConfig>>,
 }
 
 impl TlsClient {
-    /// Reads no file yet.
+    /// Creates a client that loads its files on first use.
     #[must_use]
     pub fn new(options: TlsOptions) -> Self {
         Self {
@@ -37,7 +37,7 @@ impl TlsClient {
         }
     }
 
-    /// Reads the files, where that has not been done.
+    /// Loads the files now, to report errors early.
     ///
     /// # Errors
     /// A file cannot be used.
@@ -54,16 +54,15 @@ impl TlsClient {
         let pair = options.own_pair().cloned();
         let pair = pair.map(|files| Pair::open(files, Protocols::new(&options).provider));
         let pair = pair.transpose()?;
-        let made = Reloadable::new(files, move || make(&options, pair.clone()))?;
-        // Who was faster has read the same files.
-        Ok(self.config.get_or_init(|| made).get())
+        let loaded = Reloadable::new(files, move || make(&options, pair.clone()))?;
+        // If another thread won the race, it has loaded the same files.
+        Ok(self.config.get_or_init(|| loaded).get())
     }
 
-    /// Speaks TLS with who was called at `host`, an address or a name.
+    /// Performs the handshake with the server at `host`, an IP address or DNS name.
     ///
     /// # Errors
-    /// What answers speaks something else, shows no certificate that is taken, or takes longer than
-    /// [`HANDSHAKE_TIMEOUT`].
+    /// The handshake fails, the certificate is rejected, or [`HANDSHAKE_TIMEOUT`] expires.
     pub(crate) async fn connect<S>(&self, stream: S, host: &str) -> io::Result<TlsStream<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -71,12 +70,12 @@ impl TlsClient {
         let config = self.config().map_err(io::Error::other)?;
         let name = self.options.server_name.as_deref().unwrap_or(host);
         let name = ServerName::try_from(name.to_owned()).map_err(|_| {
-            let text = format!("{name:?} cannot be the name in a certificate");
+            let text = format!("{name:?} is not a valid TLS server name");
             io::Error::new(io::ErrorKind::InvalidInput, text)
         })?;
         let handshake = TlsConnector::from(config).connect(name, stream);
-        let late = |_| io::Error::new(io::ErrorKind::TimedOut, "TLS handshake took too long");
-        timeout(HANDSHAKE_TIMEOUT, handshake).await.map_err(late)?
+        let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "TLS handshake timed out");
+        timeout(HANDSHAKE_TIMEOUT, handshake).await.map_err(timed_out)?
     }
 }
 

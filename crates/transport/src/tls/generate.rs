@@ -1,4 +1,4 @@
-//! Certificates that a member makes for itself: they encrypt and prove nothing.
+//! Self-signed certificates for automatic TLS. They provide encryption but no authentication.
 //!
 //! Source: etcd v3.7.1 `client/pkg/transport/listener.go`, `SelfCert`.
 
@@ -16,57 +16,54 @@ use tracing::{info, warn};
 
 use super::{PairFiles, TlsError};
 
-/// A year, as certificates count it.
 const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
-/// Longest life of a certificate, in years.
 const YEARS_MAX: u32 = 1000;
 
 impl PairFiles {
-    /// The certificate of a member's own making in a folder, for these hosts and for so many years, at most 1,000. What is
-    /// there already stays.
+    /// Generates a self-signed certificate for `hosts`, unless `directory` already has one.
     ///
     /// # Errors
-    /// The number of years is out of range, or the folder cannot be written.
-    pub fn own(folder: &Path, hosts: &[&str], years: u64) -> Result<Self, TlsError> {
-        let life = u32::try_from(years)
+    /// `years` is not between 1 and 1000, or the directory is not writable.
+    pub fn own(directory: &Path, hosts: &[&str], years: u64) -> Result<Self, TlsError> {
+        let validity = u32::try_from(years)
             .ok()
             .filter(|years| *years <= YEARS_MAX);
-        let life = match life {
+        let validity = match validity {
             Some(0) => return Err(TlsError::NoLife),
             Some(years) => YEAR * years,
             None => return Err(TlsError::LongLife),
         };
         let files = Self {
-            cert: folder.join("cert.pem"),
-            key: folder.join("key.pem"),
+            cert: directory.join("cert.pem"),
+            key: directory.join("key.pem"),
         };
         if files.cert.exists() && files.key.exists() {
             return Ok(files);
         }
-        let not_written = |error: io::Error| TlsError::Open {
-            path: folder.to_owned(),
+        let write_error = |error: io::Error| TlsError::Open {
+            path: directory.to_owned(),
             reason: error.to_string(),
         };
         let mut builder = DirBuilder::new();
         builder.recursive(true).mode(0o700);
-        builder.create(folder).map_err(not_written)?;
-        let (cert, key) = make(hosts, life)?;
-        write(&files.cert, &cert, 0o644).map_err(not_written)?;
+        builder.create(directory).map_err(write_error)?;
+        let (cert, key) = make(hosts, validity)?;
+        write(&files.cert, &cert, 0o644).map_err(write_error)?;
         info!(path = %files.cert.display(), "created cert file");
-        write(&files.key, &key, 0o600).map_err(not_written)?;
+        write(&files.key, &key, 0o600).map_err(write_error)?;
         info!(path = %files.key.display(), "created key file");
         Ok(files)
     }
 }
 
 /// A certificate and its key, in PEM.
-fn make(hosts: &[&str], life: Duration) -> Result<(String, String), rcgen::Error> {
+fn make(hosts: &[&str], validity: Duration) -> Result<(String, String), rcgen::Error> {
     let hosts: Vec<String> = hosts.iter().map(|&host| host.to_owned()).collect();
     let mut params = CertificateParams::new(hosts)?;
     let now = SystemTime::now();
     params.not_before = now.into();
-    params.not_after = (now + life).into();
+    params.not_after = (now + validity).into();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![
         KeyUsagePurpose::KeyEncipherment,
@@ -87,16 +84,15 @@ fn make(hosts: &[&str], life: Duration) -> Result<(String, String), rcgen::Error
     Ok((certificate.pem(), key.serialize_pem()))
 }
 
-/// Writes a file that is there as a whole or not at all.
 fn write(path: &Path, text: &str, mode: u32) -> io::Result<()> {
-    let unfinished = path.with_extension("tmp");
+    let temporary = path.with_extension("tmp");
     let mut file = OpenOptions::new()
         .write(true)
         .create(true)
         .truncate(true)
         .mode(mode)
-        .open(&unfinished)?;
+        .open(&temporary)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    fs::rename(&unfinished, path)
+    fs::rename(&temporary, path)
 }

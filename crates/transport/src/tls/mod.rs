@@ -1,10 +1,9 @@
-//! TLS on connections that come in and on those that go out.
+//! TLS for incoming and outgoing connections.
 //!
-//! [`TlsServer`] and [`TlsClient`] are made of the same [`TlsOptions`]: a member shows others the certificate of its port
-//! unless it has one for calls, and both sides trust the same authorities. Files may be replaced while a member runs
-//! (`reload`).
+//! [`TlsServer`] and [`TlsClient`] share [`TlsOptions`]: both trust the same CAs, and the server certificate
+//! doubles as the client certificate unless one is configured. Files can be replaced at run time (`reload`).
 //!
-//! Sessions are never resumed: a resumed one would go on with a certificate that was replaced or revoked meanwhile.
+//! Session resumption is disabled, because it would bypass replaced or revoked certificates.
 //!
 //! Source: etcd v3.7.1 `client/pkg/transport/listener.go` (`TLSInfo`), `listener_tls.go`.
 
@@ -36,41 +35,40 @@ pub(super) use server::Rejection;
 /// Time for a handshake. Source: as above, `tlsHandshakeTimeout`.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What TLS is made of. All that is empty: no certificate to show, and trust in what the system trusts.
+/// TLS settings. The default has no certificate and trusts the system CAs.
 #[derive(Clone, Debug, Default)]
 pub struct TlsOptions {
-    /// The certificate to show.
+    /// The certificate to present.
     pub pair: Option<PairFiles>,
-    /// The certificate to show when calling others, if it is another one.
+    /// A separate certificate for outgoing connections.
     pub client_pair: Option<PairFiles>,
-    /// Authorities that sign the certificates of others, in PEM. Those who call must have one then.
+    /// PEM bundle of trusted CAs. If set, clients must present a certificate.
     pub ca_file: Option<PathBuf>,
-    /// Those who call must have a certificate, also without a file of authorities.
+    /// Requires a client certificate even without `ca_file`.
     pub demands_certificate: bool,
-    /// Whose certificates are taken, of callers and of those who are called.
+    /// Restricts the names in both client and server certificates.
     pub allowed: Allowed,
-    /// List of revoked certificates of callers, in DER or PEM.
+    /// Revocation list for client certificates, in DER or PEM.
     pub crl_file: Option<PathBuf>,
-    /// Callers may only call from where their certificate says.
+    /// Requires a client's IP address to match its certificate's subject alternative names.
     pub checks_address: bool,
-    /// Any certificate of those who are called is taken, as for one of a member's own making.
+    /// Accepts any server certificate, as automatic TLS requires.
     pub trusts_anybody: bool,
-    /// Which versions are spoken.
+    /// Enabled protocol versions.
     pub versions: TlsVersions,
-    /// Numbers of the cipher suites up to TLS 1.2 (RFC 8446, appendix B.4); empty for all that are safe.
+    /// IANA IDs of the enabled TLS 1.2 cipher suites. Empty enables all secure ones.
     pub cipher_suites: Vec<u16>,
-    /// Name that the certificates of those who are called must bear; without it the host that is dialed.
+    /// Name that server certificates must match. Defaults to the dialed host.
     pub server_name: Option<String>,
 }
 
 impl TlsOptions {
-    /// The certificate for calls to others.
     fn own_pair(&self) -> Option<&PairFiles> {
         self.client_pair.as_ref().or(self.pair.as_ref())
     }
 }
 
-/// Files of a certificate (and those above it) and of its key, in PEM.
+/// Paths of a certificate chain and its private key, both in PEM.
 #[derive(Clone, Debug)]
 pub struct PairFiles {
     /// The certificate.
@@ -79,7 +77,7 @@ pub struct PairFiles {
     pub key: PathBuf,
 }
 
-/// Why TLS cannot be had.
+/// An error in the TLS configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file cannot be read.
@@ -87,10 +85,10 @@ pub enum TlsError {
     Open {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         reason: String,
     },
-    /// A file holds something else.
+    /// A file has invalid content.
     #[error("{path}: {reason}")]
     Content {
         /// The file.
@@ -98,25 +96,25 @@ pub enum TlsError {
         /// What is wrong with it.
         reason: String,
     },
-    /// The authorities cannot be used.
+    /// The CA bundle is unusable.
     #[error("{0}")]
     Authorities(#[from] kvorum_client::Error),
-    /// There is nobody who could have signed a caller's certificate.
-    #[error("no authority to verify the certificates of callers with")]
+    /// There is no CA to verify client certificates.
+    #[error("no trusted CA to verify client certificates")]
     NoAuthority,
-    /// There is no certificate to show.
-    #[error("no certificate and key for a port with TLS")]
+    /// No certificate is configured.
+    #[error("a TLS listener requires a certificate and key")]
     NoPair,
-    /// A certificate of a member's own making that would end before it begins.
+    /// The validity period for self-signed certificates is zero.
     #[error("selfSignedCertValidity is invalid,it should be greater than 0")]
     NoLife,
-    /// One that would live too long.
+    /// The validity period for self-signed certificates is too long.
     #[error("selfSignedCertValidity is invalid, it should be at most 1000")]
     LongLife,
-    /// A certificate of a member's own making cannot be made.
+    /// Generating a self-signed certificate failed.
     #[error("{0}")]
     Own(#[from] rcgen::Error),
-    /// Versions or cipher suites do not go together.
+    /// The versions and cipher suites are incompatible.
     #[error("{0}")]
     Protocols(#[from] rustls::Error),
 }

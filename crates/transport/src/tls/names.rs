@@ -1,4 +1,4 @@
-//! Names that certificates may bear, and the addresses from which their owners may call.
+//! Checks certificate names against an allowlist and against the client's address.
 //!
 //! Source: etcd v3.7.1 `client/pkg/transport/listener.go` (`baseConfig`), `listener_tls.go` (`checkCertSAN`,
 //! `isHostInDNS`).
@@ -13,23 +13,23 @@ use tokio::net::lookup_host;
 
 use super::certificate::Certificate;
 
-/// Whose certificates are taken, of those that are good otherwise.
+/// An allowlist that applies to otherwise valid certificates.
 #[derive(Clone, Debug, Default)]
 pub enum Allowed {
-    /// Everybody's.
+    /// Any name is allowed.
     #[default]
     All,
-    /// Those with one of these common names.
+    /// The common name must be one of these.
     CommonNames(Vec<String>),
-    /// Those for one of these hosts, names or addresses.
+    /// The certificate must be valid for one of these DNS names or IP addresses.
     Hosts(Vec<String>),
 }
 
 impl Allowed {
-    /// Whether a certificate is taken.
+    /// Checks a certificate against the allowlist.
     ///
     /// # Errors
-    /// It is not.
+    /// The certificate has no allowed name.
     pub(super) fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), rustls::Error> {
         let is_allowed = match self {
             Self::All => true,
@@ -53,11 +53,11 @@ fn is_for(certificate: &ParsedCertificate<'_>, host: &str) -> bool {
     ServerName::try_from(host).is_ok_and(|name| verify_server_name(certificate, &name).is_ok())
 }
 
-/// Whether who shows a certificate may call from this address. One without names of hosts and addresses may call from
-/// anywhere; otherwise one of them has to be where the call comes from, as far as the name service knows.
+/// Checks that a subject alternative name matches `address`, directly or through DNS. A certificate without
+/// such names matches any address.
 ///
 /// # Errors
-/// etcd's text.
+/// No name matches. The message is etcd's.
 pub(super) async fn check_address(
     certificate: &Certificate,
     address: IpAddr,
@@ -87,19 +87,18 @@ pub(super) async fn check_address(
     ))
 }
 
-/// Whether an address belongs to one of these hosts: by the names of the address first, then by the addresses of the names.
-/// What stands behind `*.` is the end of a name of the address.
+/// Tries a reverse lookup first, then forward lookups. Wildcard names can match only in the reverse lookup.
 async fn find(hosts: &[String], address: IpAddr) -> Result<bool, String> {
     let mut failure = None;
     match look_up_address(address).await {
         Ok(names) => {
-            let is_one = |name: &String| {
+            let matches_host = |name: &String| {
                 hosts.iter().any(|host| match host.strip_prefix('*') {
-                    Some(end) if end.starts_with('.') => name.ends_with(end),
+                    Some(suffix) if suffix.starts_with('.') => name.ends_with(suffix),
                     _ => host == name,
                 })
             };
-            if names.iter().any(is_one) {
+            if names.iter().any(matches_host) {
                 return Ok(true);
             }
         }
@@ -130,11 +129,11 @@ mod tests {
             hosts: hosts.iter().map(|&host| host.to_owned()).collect(),
             addresses: addresses
                 .iter()
-                .map(|text| text.parse().expect("an address"))
+                .map(|text| text.parse().expect("valid address"))
                 .collect(),
             ..Certificate::default()
         };
-        let address: IpAddr = "127.0.0.1".parse().expect("an address");
+        let address: IpAddr = "127.0.0.1".parse().expect("valid address");
         let check = async |hosts: &[&str], addresses: &[&str]| {
             check_address(&certificate(hosts, addresses), address).await
         };
@@ -144,7 +143,7 @@ mod tests {
             check(&[], &["10.0.0.1", "::1"]).await,
             Err("x509: certificate is valid for 10.0.0.1, ::1, not 127.0.0.1".to_owned())
         );
-        // Every machine knows its own name.
+        // `localhost` resolves on every machine.
         assert_eq!(check(&["localhost"], &[]).await, Ok(()));
         assert_eq!(
             check(&["a.invalid", "localhost"], &["10.0.0.1"]).await,

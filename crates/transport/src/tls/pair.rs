@@ -17,12 +17,12 @@ use rustls::{InconsistentKeys, SignatureScheme};
 use super::reload::Reloadable;
 use super::{PairFiles, TlsError};
 
-/// A pair of files that answers for this side.
+/// Supplies the current certificate and key to rustls.
 #[derive(Debug)]
 pub(super) struct Pair(Reloadable<CertifiedKey>);
 
 impl Pair {
-    /// The pair in these files.
+    /// Loads the certificate and key.
     ///
     /// # Errors
     /// A file cannot be read or used, or the key belongs to another certificate.
@@ -90,7 +90,7 @@ fn unusable(path: &Path, expected: &str, error: pem::Error) -> TlsError {
     }
 }
 
-/// A file that cannot be read, in Go's words where people and scripts look for them.
+/// Uses Go's wording for common errors, because people and scripts search for it.
 pub(super) fn open_error(path: &Path, error: &io::Error) -> TlsError {
     TlsError::Open {
         path: path.to_owned(),

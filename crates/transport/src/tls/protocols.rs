@@ -1,4 +1,4 @@
-//! Which versions and cipher suites are spoken.
+//! Enabled TLS versions and cipher suites.
 
 use std::sync::Arc;
 
@@ -8,15 +8,15 @@ use rustls::version::{TLS12, TLS13};
 
 use super::TlsOptions;
 
-/// Which versions are spoken.
+/// The enabled TLS versions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TlsVersions {
     /// TLS 1.2 and 1.3.
     #[default]
     All,
-    /// TLS 1.2 alone.
+    /// TLS 1.2 only.
     Tls12,
-    /// TLS 1.3 alone.
+    /// TLS 1.3 only.
     Tls13,
 }
 
@@ -31,14 +31,13 @@ impl TlsVersions {
     }
 }
 
-/// What a connection may be made of.
 pub(super) struct Protocols {
     pub(super) provider: Arc<CryptoProvider>,
     pub(super) versions: &'static [&'static SupportedProtocolVersion],
 }
 
 impl Protocols {
-    /// What the options leave. The suites of TLS 1.3 are not chosen from, as in Go.
+    /// As in Go, TLS 1.3 suites are not configurable.
     pub(super) fn new(options: &TlsOptions) -> Self {
         let mut provider = aws_lc_rs::default_provider();
         if !options.cipher_suites.is_empty() {

@@ -95,7 +95,7 @@ impl<T> std::fmt::Debug for Reloadable<T> {
     }
 }
 
-/// Returns the stamps if every later change of the files is sure to change them.
+/// Returns `None` if a file is so new that another change could leave its timestamp the same.
 fn if_reliable(stamps: Vec<Option<Stamp>>) -> Option<Vec<Option<Stamp>>> {
     let latest = SystemTime::now().checked_sub(TIMESTAMP_GRANULARITY)?;
     let latest = latest.duration_since(UNIX_EPOCH).ok()?;
@@ -125,9 +125,9 @@ mod tests {
 
     #[test]
     fn changed_files_are_loaded_at_once_and_bad_ones_are_ignored() {
-        let folder = std::env::temp_dir().join(format!("kvorum-reload-{}", std::process::id()));
-        fs::create_dir_all(&folder).expect("a folder");
-        let file = folder.join("number");
+        let directory = std::env::temp_dir().join(format!("kvorum-reload-{}", std::process::id()));
+        fs::create_dir_all(&directory).expect("create directory");
+        let file = directory.join("number");
         let path = file.clone();
         let load = move || {
             let text = fs::read_to_string(&path).unwrap_or_default();
@@ -137,17 +137,17 @@ mod tests {
             })
         };
         assert!(Reloadable::new(vec![file.clone()], load.clone()).is_err());
-        fs::write(&file, "1").expect("a file");
-        let number = Reloadable::new(vec![file.clone()], load).expect("a number");
+        fs::write(&file, "1").expect("write file");
+        let number = Reloadable::new(vec![file.clone()], load).expect("initial load");
         assert_eq!(*number.get(), 1);
-        fs::write(&file, "2").expect("a file");
+        fs::write(&file, "2").expect("write file");
         assert_eq!(*number.get(), 2);
-        fs::write(&file, "x").expect("a file");
+        fs::write(&file, "x").expect("write file");
         assert_eq!(*number.get(), 2);
-        fs::remove_file(&file).expect("it is there");
+        fs::remove_file(&file).expect("remove file");
         assert_eq!(*number.get(), 2);
-        fs::write(&file, "3").expect("a file");
+        fs::write(&file, "3").expect("write file");
         assert_eq!(*number.get(), 3);
-        fs::remove_dir_all(folder).expect("it is there");
+        fs::remove_dir_all(directory).expect("remove directory");
     }
 }

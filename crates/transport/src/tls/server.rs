@@ -1,4 +1,4 @@
-//! Handshakes of those who call.
+//! Server-side TLS handshakes.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -22,7 +22,7 @@ use super::revocation::{RevocationCheck, RevocationList};
 use super::words::in_words;
 use super::{HANDSHAKE_TIMEOUT, TlsError, TlsOptions};
 
-/// TLS of a port.
+/// TLS configuration of a listener.
 #[derive(Debug)]
 pub struct TlsServer {
     /// Reloaded when the CA bundle changes.
@@ -31,7 +31,6 @@ pub struct TlsServer {
     checks_address: bool,
 }
 
-/// The settings of handshakes.
 struct Configs {
     /// Agrees on HTTP/2 by ALPN.
     http2: Arc<ServerConfig>,
@@ -57,16 +56,15 @@ struct HelloFields {
     offers_http1: bool,
 }
 
-/// A caller that was not let in.
+/// Details of a failed handshake, for the log.
 #[derive(Debug, Default)]
 pub(crate) struct Rejection {
-    /// Whom the caller wants to speak to; empty when it does not say.
+    /// The server name (SNI), or empty.
     pub(crate) server_name: String,
-    /// What stands in a certificate that was good until then: addresses and names of hosts.
+    /// IP addresses and DNS names of the client certificate, if its chain was valid.
     pub(crate) names: Option<(Vec<IpAddr>, Vec<String>)>,
-    /// Why.
     pub(crate) error: String,
-    /// The caller left without a word.
+    /// The client closed the connection during the handshake.
     pub(crate) left: bool,
 }
 
@@ -79,9 +77,9 @@ impl TlsServer {
         let files = options.ca_file.iter().cloned().collect();
         let pair = options.pair.clone().ok_or(TlsError::NoPair)?;
         let pair = Pair::open(pair, Protocols::new(options).provider)?;
-        let made_of = options.clone();
+        let reload_options = options.clone();
         Ok(Self {
-            configs: Reloadable::new(files, move || Configs::new(&made_of, Arc::clone(&pair)))?,
+            configs: Reloadable::new(files, move || Configs::new(&reload_options, Arc::clone(&pair)))?,
             revoked: options
                 .crl_file
                 .as_deref()
@@ -94,8 +92,7 @@ impl TlsServer {
     /// Does the handshake with a client at `address`.
     ///
     /// # Errors
-    /// The caller speaks something else, shows no certificate that is taken, or takes longer than
-    /// [`HANDSHAKE_TIMEOUT`].
+    /// The handshake fails, the certificate is rejected, or [`HANDSHAKE_TIMEOUT`] expires.
     pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         socket: S,
@@ -153,8 +150,8 @@ impl TlsServer {
         serves_http2: bool,
         fields: &mut HelloFields,
     ) -> io::Result<TlsStream<S>> {
-        let begun = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
-        let hello = begun.client_hello();
+        let started = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
+        let hello = started.client_hello();
         if let Some(name) = hello.server_name() {
             name.clone_into(&mut fields.server_name);
         }
@@ -169,7 +166,7 @@ impl TlsServer {
         } else {
             &configs.http2
         };
-        begun.into_stream(Arc::clone(config)).await
+        started.into_stream(Arc::clone(config)).await
     }
 
     /// Checks a verified chain against the address and the CRL, and returns the client's certificate.
@@ -193,8 +190,8 @@ impl TlsServer {
                 (self.checks_address, remote, certificates.first())
             {
                 let look_up = check_address(leaf, address.ip().to_canonical());
-                let late = |_| "i/o timeout".to_owned();
-                timeout(HANDSHAKE_TIMEOUT, look_up).await.map_err(late)??;
+                let timed_out = |_| "i/o timeout".to_owned();
+                timeout(HANDSHAKE_TIMEOUT, look_up).await.map_err(timed_out)??;
             }
             let serials = certificates.iter().map(|it| it.serial.clone());
             let revoked = self.revoked.as_ref();
@@ -216,14 +213,14 @@ impl Configs {
         let Protocols { provider, versions } = Protocols::new(options);
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(versions)?;
-        let callers = if options.ca_file.is_some() || options.demands_certificate {
+        let verifier = if options.ca_file.is_some() || options.demands_certificate {
             let (ca_file, allowed) = (options.ca_file.as_deref(), options.allowed.clone());
             callers::verifier(ca_file, allowed, provider)?
         } else {
             WebPkiClientVerifier::no_client_auth()
         };
         let mut config = builder
-            .with_client_cert_verifier(callers)
+            .with_client_cert_verifier(verifier)
             .with_cert_resolver(pair);
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
@@ -236,7 +233,6 @@ impl Configs {
     }
 }
 
-/// Why a certificate is not taken.
 struct CertificateRefusal {
     error: String,
     certificate: Certificate,

@@ -4,7 +4,6 @@ use std::io;
 
 use rustls::{CertificateError, Error, InvalidMessage, PeerIncompatible};
 
-/// Words the error of a handshake with a client.
 pub(super) fn in_words(error: &io::Error) -> String {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
     let text = match inner {
