@@ -1,9 +1,8 @@
-//! The command line, read the way Go's flag package reads it.
+//! Parses the command line like Go's `flag` package.
 //!
-//! `-name`, `--name`, `-name=value` and `-name value` are the same flag; a switch takes a value
-//! only behind `=`; `--` and the first text that is no flag end the flags. The first fault ends
-//! the reading. Values may hold any bytes; [`Kind::set`](super::value::Kind::set) says which flags
-//! need text.
+//! `-name`, `--name`, `-name=value` and `-name value` are equivalent, except that a boolean flag takes a
+//! value only after `=`. Parsing stops at `--`, at the first non-flag argument and at the first error. Values
+//! may be arbitrary bytes; [`Kind::set`](super::value::Kind::set) requires UTF-8 where needed.
 //!
 //! Source: go1.24 `flag/flag.go` (`FlagSet.parseOne`).
 
@@ -14,25 +13,22 @@ use std::os::unix::ffi::OsStrExt as _;
 use super::flags::{self, Flag};
 use super::settings::Config;
 
-/// What a command line said.
 #[derive(Debug)]
 pub(super) struct Arguments {
     /// Names of the flags that were set.
     pub(super) set: BTreeSet<&'static str>,
-    /// The first text behind the flags.
+    /// The first argument after the flags.
     pub(super) positional: Option<OsString>,
 }
 
-/// Why a command line was not read to its end.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// Help was asked for.
     Help,
-    /// The text to print in front of the usage.
+    /// The error to print before the usage text.
     Usage(String),
 }
 
-/// Reads the arguments behind the program's name into `config`.
+/// `arguments` excludes the program name.
 pub(super) fn read(arguments: &[&OsStr], config: &mut Config) -> Result<Arguments, Fault> {
     let mut set = BTreeSet::new();
     let mut rest = arguments.iter().copied();
@@ -43,7 +39,7 @@ pub(super) fn read(arguments: &[&OsStr], config: &mut Config) -> Result<Argument
             break;
         };
         if body.is_empty() {
-            // A bare `--`; whatever follows is no flag.
+            // A bare `--` ends the flags.
             positional = rest.next().map(OsStr::to_owned);
             break;
         }
@@ -77,7 +73,7 @@ pub(super) fn read(arguments: &[&OsStr], config: &mut Config) -> Result<Argument
     Ok(Arguments { set, positional })
 }
 
-/// What stands behind the dashes; `None` when the text is no flag, empty for a bare `--`.
+/// Returns `None` if `argument` is not a flag, and an empty slice for a bare `--`.
 fn flag_body(argument: &OsStr) -> Option<&[u8]> {
     let body = argument.as_bytes().strip_prefix(b"-")?;
     if body.is_empty() {
@@ -86,7 +82,7 @@ fn flag_body(argument: &OsStr) -> Option<&[u8]> {
     Some(body.strip_prefix(b"-").unwrap_or(body))
 }
 
-/// The value of a flag without `=`: true for a switch, else the next argument whatever it is.
+/// The value of a flag without `=`: `true` for a boolean flag, otherwise the next argument.
 fn next_value<'a>(flag: &Flag, rest: &mut impl Iterator<Item = &'a OsStr>) -> Option<&'a OsStr> {
     if flag.kind.is_switch() {
         Some(OsStr::new("true"))

@@ -1,7 +1,7 @@
 //! The founding members of a cluster, as `--initial-cluster` lists them.
 //!
-//! The list counts only where a member has no log yet: a member that was started before knows its
-//! cluster from its log, whatever the flags say.
+//! The list matters only on the first start. Afterwards the membership comes from the WAL, regardless of the
+//! flags.
 //!
 //! Source: v3.7.1 `client/pkg/types/urlsmap.go` (`NewURLsMap`), `server/config/config.go`
 //! (`VerifyBootstrap`, `advertiseMatchesCluster`).
@@ -17,10 +17,10 @@ use super::url::{Url, UrlError};
 /// Names of members with their peer URLs, sorted.
 pub type InitialCluster = BTreeMap<String, Vec<Url>>;
 
-/// Why a member cannot be founded from its flags; the text is etcd's where etcd has one.
+/// An invalid bootstrap configuration. Messages match etcd's where it has one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BootstrapError {
-    /// A URL in the list is none.
+    /// The list contains an invalid URL.
     #[error("error setting up initial cluster: {0}")]
     Url(#[from] UrlError),
     /// The member's own name is not in the list.
@@ -31,13 +31,13 @@ pub enum BootstrapError {
     NotAdvertised {
         /// `name=url` of each such URL.
         listed: String,
-        /// What the member advertises.
+        /// The advertised peer URLs.
         own: String,
     },
     /// The member advertises a peer URL that the list does not name.
     #[error("--initial-advertise-peer-urls has {own} but missing from --initial-cluster={listed}")]
     NotInCluster {
-        /// The URLs in question.
+        /// The missing URLs.
         own: String,
         /// The list.
         listed: String,
@@ -47,11 +47,11 @@ pub enum BootstrapError {
     Duplicate(String),
 }
 
-/// Reads a list such as `a=http://h1:2380,b=http://h2:2380`; a name may repeat. See
-/// [`list::items`] for what may be around the parts.
+/// Parses a list such as `a=http://h1:2380,b=http://h2:2380`. Names may repeat. See [`list::items`] for the
+/// handling of quotes and whitespace.
 ///
 /// # Errors
-/// A part is not the URL of a member.
+/// An entry has an invalid peer URL.
 pub fn parse_initial_cluster(text: &str) -> Result<InitialCluster, UrlError> {
     let mut cluster = InitialCluster::new();
     for part in list::items(text) {
@@ -67,7 +67,7 @@ pub fn parse_initial_cluster(text: &str) -> Result<InitialCluster, UrlError> {
     Ok(cluster)
 }
 
-/// Prints a list the way the log and the errors show it: sorted `name=url` parts.
+/// Formats the list as sorted `name=url` entries, for logs and errors.
 #[must_use]
 pub fn print_initial_cluster(cluster: &InitialCluster) -> String {
     let mut parts: Vec<String> = cluster
@@ -79,10 +79,9 @@ pub fn print_initial_cluster(cluster: &InitialCluster) -> String {
 }
 
 impl Config {
-    /// The founding members, checked. To be asked only when there is no log.
+    /// Validates and returns the founding members. Call this only if there is no WAL.
     ///
-    /// Names of hosts may be looked up, when the URLs of the list and the advertised ones differ
-    /// in their text.
+    /// Resolves host names if the listed and the advertised URLs differ as strings.
     ///
     /// # Errors
     /// The flags contradict each other.
@@ -91,7 +90,7 @@ impl Config {
         let listed = cluster
             .get(&self.name)
             .ok_or_else(|| BootstrapError::NotListed(self.name.clone()))?;
-        // Who joins takes what the running cluster says of it.
+        // A joining member gets its URLs from the running cluster.
         if self.initial_cluster_state != "existing" {
             self.check_advertised(listed)?;
         }
@@ -132,10 +131,10 @@ impl Config {
     }
 }
 
-/// The addresses behind URLs, IPv4 before IPv6; a URL that cannot be looked up stays text.
+/// Replaces host names with IP addresses, preferring IPv4. URLs that do not resolve are unchanged.
 pub fn resolve(urls: &[Url]) -> BTreeSet<String> {
     let look_up = |url: &Url| {
-        // Sockets of files have no port.
+        // Unix sockets have no port.
         let port = url.port().parse::<u16>().ok().filter(|_| !url.is_unix())?;
         let mut addresses: Vec<_> = (url.host(), port).to_socket_addrs().ok()?.collect();
         addresses.sort_by_key(SocketAddr::is_ipv6);

@@ -1,15 +1,14 @@
-//! Spans of time as etcd's flags write them.
+//! Durations in Go's syntax.
 //!
-//! On the command line a span is a Go duration text (`1h30m`, `100ms`); in a configuration file it
-//! is a whole number of nanoseconds; in the log it is printed the way Go prints it (`1m0s`). All
-//! three forms meet in [`Span`], a signed count of nanoseconds.
+//! Flags use Go duration strings (`1h30m`, `100ms`), configuration files use integer nanoseconds, and the log
+//! uses Go's output format (`1m0s`). [`Span`] handles all three.
 //!
 //! Source: go1.24 `time/time.go` (`ParseDuration`, `Duration.String`).
 
 use std::fmt;
 use std::time::Duration;
 
-/// Units a duration text may use, with their length in nanoseconds.
+/// Units and their length in nanoseconds.
 const UNITS: [(&str, u64); 8] = [
     ("ns", 1),
     ("us", 1_000),
@@ -23,39 +22,39 @@ const UNITS: [(&str, u64); 8] = [
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
-/// A signed span of time in nanoseconds.
+/// A signed duration in nanoseconds, like Go's `time.Duration`.
 ///
-/// Negative and zero spans are legal values of most flags; what they mean is said at each field of
-/// [`Config`](super::Config).
+/// Most flags accept zero and negative values; the fields of [`Config`](super::Config) document their
+/// meaning.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Span(i64);
 
 impl Span {
-    /// A span of so many nanoseconds.
+    /// Creates a duration from nanoseconds.
     #[must_use]
     pub const fn from_nanos(nanos: i64) -> Self {
         Self(nanos)
     }
 
-    /// A span of so many milliseconds.
+    /// Creates a duration from milliseconds.
     #[must_use]
     pub const fn from_millis(millis: i64) -> Self {
         Self(millis * 1_000_000)
     }
 
-    /// The span in nanoseconds.
+    /// The duration in nanoseconds.
     #[must_use]
     pub const fn nanos(self) -> i64 {
         self.0
     }
 
-    /// The span as an unsigned duration; a negative span becomes zero.
+    /// Converts to a standard duration, clamping negative values to zero.
     #[must_use]
     pub fn to_duration(self) -> Duration {
         Duration::from_nanos(u64::try_from(self.0).unwrap_or(0))
     }
 
-    /// Reads a Go duration text such as `1h30m`, `-1.5s` or `0`.
+    /// Parses a Go duration string such as `1h30m`, `-1.5s` or `0`.
     ///
     /// Returns `None` when the text is not a duration or does not fit 63 bits of nanoseconds.
     #[must_use]
@@ -77,7 +76,7 @@ impl Span {
             total = total.checked_add(nanos)?;
             remaining = tail;
         }
-        // One more nanosecond fits on the negative side, as in two's complement.
+        // The magnitude of `i64::MIN` does not fit in an `i64`.
         if negative && total == i64::MIN.unsigned_abs() {
             return Some(Self(i64::MIN));
         }
@@ -86,7 +85,7 @@ impl Span {
     }
 }
 
-/// Reads one number with its unit from the front of `text` and returns the rest.
+/// Returns the leading term in nanoseconds, and the remaining input.
 fn parse_term(text: &str) -> Option<(u64, &str)> {
     let number_end = text
         .find(|c: char| !c.is_ascii_digit() && c != '.')
@@ -119,7 +118,6 @@ fn fraction_nanos(digits: &str, scale: u64) -> u64 {
     let mut nanos = 0;
     let mut place = scale;
     for digit in digits.bytes() {
-        // Whole units divide by ten for at most 13 places; what is left is below a nanosecond.
         let weight = u64::from(digit - b'0');
         nanos += weight * place / 10;
         place /= 10;
@@ -128,7 +126,7 @@ fn fraction_nanos(digits: &str, scale: u64) -> u64 {
 }
 
 impl From<Duration> for Span {
-    /// A duration of more than 292 years becomes the longest span.
+    /// Saturates at about 292 years.
     fn from(duration: Duration) -> Self {
         Self(i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX))
     }
@@ -183,9 +181,8 @@ fn decimal(value: u64, scale: u64) -> String {
 mod tests {
     use super::Span;
 
-    /// Parses, prints, and compares with the expected nanoseconds and Go text.
     fn check(text: &str, nanos: i64, printed: &str) {
-        let span = Span::parse(text).unwrap_or_else(|| panic!("{text:?} is a duration"));
+        let span = Span::parse(text).unwrap_or_else(|| panic!("invalid duration {text:?}"));
         assert_eq!(span.nanos(), nanos, "{text:?}");
         assert_eq!(span.to_string(), printed, "{text:?}");
     }

@@ -1,11 +1,9 @@
-//! The environment: every flag has a variable `ETCD_` + its name in capitals.
+//! Reads flags from `ETCD_*` environment variables.
 //!
-//! An empty variable is no variable. A variable beside its flag is fatal: one of them would be
-//! ignored, and nobody could tell which one the operator meant. Variables that belong to no flag
-//! are only named, since Kubernetes and container images make such variables themselves
-//! (`ETCD_SERVICE_HOST`, `ETCD_PORT`, `ETCD_BASE_DIR`). The exception is a variable that is
-//! evidently meant for a flag that is not set otherwise, such as `ETCD_data_dir`: without it the
-//! member could start with an empty data directory.
+//! Empty variables count as unset. Setting both a flag and its variable is fatal, because the operator's
+//! intent is unclear. Unknown variables only cause a warning, since Kubernetes and container images define
+//! their own (`ETCD_SERVICE_HOST`, `ETCD_PORT`, `ETCD_BASE_DIR`). An obvious misspelling for an unset flag,
+//! such as `ETCD_data_dir`, is an error: the member could otherwise start with an empty data directory.
 //!
 //! Widely copied systemd units from the time of etcd 3.2 load an environment file and pass its
 //! variables again as flags. They are recognized by `--initial-cluster=${ETCD_INITIAL_CLUSTER}`;
@@ -23,31 +21,24 @@ use super::value::Kind;
 use super::{retired, secrets, spelling};
 use kvorum_logging::Line;
 
-/// The beginning of all variables that may be meant for the server.
 const PREFIX: &str = "ETCD_";
 /// The variable of `--version`, which other tools set to a version number.
 const VERSION: &str = "ETCD_VERSION";
-/// Variables that are read elsewhere than in the flag table.
-///
-/// etcd calls them unrecognized, although it reads them; a reader of the log is not sent after
-/// them here.
+/// Variables that are not flags. etcd reads them but still warns that they are unrecognized; we do not warn.
 const READ_ELSEWHERE: [&str; 1] = ["ETCD_UNSUPPORTED_ARCH"];
 
-/// What the environment said.
 #[derive(Debug, Default)]
 pub(super) struct Environment {
     /// Names of the flags that were set by their variable.
     pub(super) set: BTreeSet<&'static str>,
     /// Lines to log.
     pub(super) lines: Vec<Line>,
-    /// A variable that cannot be used: misspelled, or with a value that cannot be read. Of several
-    /// the last by name.
+    /// The last error about a misspelled variable or an invalid value.
     pub(super) fault: Option<String>,
-    /// A variable that is set beside its flag.
+    /// Both a flag and its variable are set.
     pub(super) conflict: bool,
 }
 
-/// The value of a variable; an empty one counts as missing.
 pub(super) fn lookup<'a>(variables: &'a [(OsString, OsString)], name: &str) -> Option<&'a OsStr> {
     variables
         .iter()
@@ -101,7 +92,7 @@ pub(super) fn read(
     out
 }
 
-/// Names the variables that were not used: those beside their flag, and those of no flag.
+/// Reports variables that are shadowed by their flag, misspelled or unknown.
 fn find_strays(
     variables: &[(OsString, OsString)],
     already_set: &BTreeSet<&'static str>,
@@ -128,7 +119,7 @@ fn find_strays(
                 out.lines.push(line.text("environment-variable", variable));
                 continue;
             }
-            // The odd second bracket is etcd's, and tests look for the whole text.
+            // The unbalanced parenthesis is etcd's, and tests match the whole message.
             let line = Line::fatal(
                 "conflicting environment variable is shadowed by corresponding command-line flag \
                  (either unset environment variable or disable flag))",
@@ -137,11 +128,11 @@ fn find_strays(
             out.conflict = true;
             return;
         }
-        let meant = meant_for(&variable).filter(|flag| !value.is_empty() && !is_set(flag));
-        if let Some(flag) = meant {
+        let intended = meant_for(&variable).filter(|flag| !value.is_empty() && !is_set(flag));
+        if let Some(flag) = intended {
             let right = flag.variable();
             out.fault = Some(format!(
-                "environment variable {variable:?} is not read; did you mean {right}?"
+                "environment variable {variable:?} is not recognized; did you mean {right}?"
             ));
         } else if variable.starts_with(PREFIX) && !READ_ELSEWHERE.contains(&&*variable) {
             let line = Line::warn("unrecognized environment variable");
@@ -151,18 +142,18 @@ fn find_strays(
     }
 }
 
-/// The flag that a misspelled variable was meant for. One wrong letter is enough for a path, where
-/// the mistake costs most; other names with one letter more or less may belong to somebody else.
+/// Case and separators are ignored. A one-letter typo also matches for paths, where a mistake is most costly;
+/// other near matches may belong to other software.
 fn meant_for(variable: &str) -> Option<&'static Flag> {
     let is_retired = retired::FLAGS
         .iter()
         .any(|name| spelling::is_same(variable, &format!("{PREFIX}{name}")));
-    let is_meant = |flag: &&Flag| {
-        let right = flag.variable();
-        right != variable
-            && (spelling::is_same(variable, &right)
-                || matches!(flag.kind, Kind::Path(_)) && spelling::is_slip(variable, &right))
+    let is_match = |flag: &&Flag| {
+        let expected = flag.variable();
+        expected != variable
+            && (spelling::is_same(variable, &expected)
+                || matches!(flag.kind, Kind::Path(_)) && spelling::is_slip(variable, &expected))
     };
     let current = || flags::all().filter(|flag| !flag.help.is_empty() && flag.name != "version");
-    (!is_retired).then(|| current().find(is_meant)).flatten()
+    (!is_retired).then(|| current().find(is_match)).flatten()
 }

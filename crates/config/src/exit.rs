@@ -1,20 +1,20 @@
-//! The end of a start that goes no further: what is printed, what is logged, and the status.
+//! Output and exit status when the process exits before the member starts.
 
 use std::io::Write as _;
 
 use kvorum_logging::Line;
 
-/// Status after help, version, and a normal end.
+/// Exit status after `--help`, `--version` or a clean shutdown.
 pub const STATUS_OK: u8 = 0;
-/// Status after a configuration that cannot be used, or a failed start.
+/// Exit status for an invalid configuration or a failed start.
 pub const STATUS_FAILED: u8 = 1;
-/// Status after a command line that cannot be read.
+/// Exit status for a command-line syntax error.
 pub const STATUS_USAGE: u8 = 2;
 
 /// Why the process ends before the member is started.
 #[derive(Debug)]
 pub struct Exit {
-    /// Status of the process.
+    /// The exit status.
     pub status: u8,
     /// Text for standard output.
     pub stdout: String,
@@ -25,7 +25,7 @@ pub struct Exit {
 }
 
 impl Exit {
-    /// Help or version: a text on standard output and success.
+    /// Succeeds with text on standard output, as for `--help` and `--version`.
     #[must_use]
     pub fn print(stdout: String) -> Self {
         Self {
@@ -36,7 +36,7 @@ impl Exit {
         }
     }
 
-    /// A command line that cannot be read: the error, then the usage.
+    /// Fails with a command-line error followed by the usage text.
     #[must_use]
     pub fn usage(error: &str, usage: &str) -> Self {
         Self {
@@ -47,7 +47,7 @@ impl Exit {
         }
     }
 
-    /// A text on standard error and failure.
+    /// Fails with text on standard error.
     #[must_use]
     pub fn fail(stderr: String) -> Self {
         Self {
@@ -58,7 +58,7 @@ impl Exit {
         }
     }
 
-    /// Lines in the log and failure.
+    /// Fails with log lines.
     #[must_use]
     pub fn logged(lines: Vec<Line>) -> Self {
         Self {
@@ -69,9 +69,9 @@ impl Exit {
         }
     }
 
-    /// Prints and logs what there is, and returns the status to end with.
+    /// Prints and logs the output, and returns the exit status.
     pub fn report(&self) -> u8 {
-        // There is no one left to tell when these streams are closed.
+        // There is nowhere to report a failure of these writes.
         let _ = std::io::stdout().lock().write_all(self.stdout.as_bytes());
         let _ = std::io::stdout().lock().flush();
         let _ = std::io::stderr().lock().write_all(self.stderr.as_bytes());

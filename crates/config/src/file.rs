@@ -1,13 +1,12 @@
-//! The configuration file: YAML or JSON, and it wins completely.
+//! The YAML or JSON configuration file, which replaces all flags and environment variables.
 //!
-//! Keys are the names of flags, with the exceptions the flag table notes: TLS, socket options and
-//! discovery live in maps of their own. Case does not count in keys. Lists of URLs are one text with
-//! commas, other lists are lists, spans of time are whole nanoseconds.
+//! Keys are case-insensitive flag names, except that TLS, socket and discovery options are nested (see the
+//! flag table). URL lists are comma-separated strings, other lists are sequences, and durations are integer
+//! nanoseconds.
 //!
-//! etcd passes over keys that it does not know. Here they end the start, since a member without its
-//! `data_dir` would begin with an empty store. Three kinds of keys are passed over all the same:
-//! settings of older releases, keys that begin with `x-`, and keys whose value is used elsewhere by
-//! a YAML alias.
+//! etcd ignores unknown keys. We reject them, because a typo such as `data_dir` would start the member with
+//! an empty store. The exceptions are settings of older releases, keys that start with `x-`, and values
+//! referenced by a YAML alias.
 //!
 //! Source: v3.7.1 `server/embed/config.go` (`configFromFile`, `configJSON`, `securityConfig`).
 
@@ -24,7 +23,6 @@ use super::yaml::{self, Entry, Node, Value, YamlError};
 use super::{retired, spelling};
 use kvorum_logging::Line;
 
-/// Why a file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FileError {
     /// The file cannot be read.
@@ -33,38 +31,31 @@ pub(super) enum FileError {
         path: OsString,
         source: std::io::Error,
     },
-    /// The text is no YAML.
     #[error("error converting YAML to JSON: {0}")]
     Syntax(#[from] YamlError),
-    /// Nothing is set.
     #[error("the configuration file is empty; write {{}} to start with the defaults")]
     Empty,
-    /// The text is YAML, but no map of keys.
-    #[error("the configuration file holds no map of keys{hint}")]
+    #[error("the configuration file is not a YAML or JSON map{hint}")]
     NoMap { hint: &'static str },
-    /// A key that is no setting.
     #[error("configuration file: line {line}: unknown key {key:?}{hint}")]
     UnknownKey {
         key: String,
         line: usize,
         hint: String,
     },
-    /// A value of the wrong form.
     #[error("configuration file: key {key:?}: expected {expected}, found {found}")]
     Form {
         key: String,
         expected: &'static str,
         found: String,
     },
-    /// A value of the right form that means nothing.
     #[error("configuration file: key {key:?}: {error}")]
     Meaning { key: String, error: String },
-    /// A URL; etcd ends with this text on standard error and no log line.
+    /// An invalid URL. Like etcd, we print this on standard error instead of logging it.
     #[error("unexpected error setting up {key}: {error}")]
     Url { key: String, error: String },
 }
 
-/// What a file said beside the values.
 #[derive(Debug, Default)]
 pub(super) struct Settings {
     /// Names of the flags that were set.
@@ -73,7 +64,6 @@ pub(super) struct Settings {
     pub(super) lines: Vec<Line>,
 }
 
-/// Reads the file into `config`.
 pub(super) fn read(path: &OsStr, config: &mut Config) -> Result<Settings, FileError> {
     let bytes = std::fs::read(path).map_err(|source| FileError::Open {
         path: path.to_owned(),
@@ -86,8 +76,8 @@ pub(super) fn read(path: &OsStr, config: &mut Config) -> Result<Settings, FileEr
         node => {
             let is_environment = node.text().is_some_and(|text| text.contains("ETCD_"));
             let hint = if is_environment {
-                "; it looks like a file of variables, which is what EnvironmentFile= of systemd \
-                 or --env-file of docker reads"
+                "; it looks like an environment file; load it with systemd's EnvironmentFile= \
+                 or Docker's --env-file"
             } else {
                 ""
             };
@@ -105,7 +95,7 @@ impl Settings {
         entries: &[Entry],
         config: &mut Config,
     ) -> Result<(), FileError> {
-        // Of keys that differ in case the last one counts, in the order of their bytes, as in etcd.
+        // As in etcd, if keys differ only in case, the last in byte order wins.
         let mut entries: Vec<&Entry> = entries.iter().collect();
         entries.sort_by_key(|entry| &entry.key);
         // A null counts as missing.
@@ -126,19 +116,18 @@ impl Settings {
         Ok(())
     }
 
-    /// Passes over a key that is no setting, if nothing can be lost by that.
     fn pass_over(&mut self, section: &str, entry: &Entry) -> Result<(), FileError> {
         let name = entry.key.to_lowercase();
         let value = entry.value.text().unwrap_or("");
         let hint = if retired::FLAGS.contains(&&*name) {
             let Some(reason) = retired::refusal(&name, value) else {
-                let line = Line::warn("setting of an older release is ignored");
+                let line = Line::warn("ignoring a setting that was removed from etcd");
                 self.lines.push(line.field("key", entry.key.clone()));
                 return Ok(());
             };
             format!(": {reason}")
         } else if retired::WITHOUT_EFFECT.contains(&&*format!("{section}{name}")) {
-            let line = Line::warn("setting is accepted without effect");
+            let line = Line::warn("setting is accepted but has no effect");
             self.lines.push(line.field("key", entry.key.clone()));
             return Ok(());
         } else if name.starts_with("x-") || entry.value.is_used_elsewhere() {
@@ -154,21 +143,19 @@ impl Settings {
     }
 }
 
-/// The key that an unknown one was most likely meant to be.
 fn meant(section: &str, name: &str) -> Option<&'static str> {
     let flags = || flags::all().filter(|flag| !flag.file_key.is_empty());
     let last = |key: &'static str| key.rsplit('.').next().unwrap_or(key);
-    let key_of = |is_meant: &dyn Fn(&Flag) -> bool| {
-        let flag = flags().find(|flag| is_meant(flag))?;
+    let find_key = |is_match: &dyn Fn(&Flag) -> bool| {
+        let flag = flags().find(|flag| is_match(flag))?;
         Some(flag.file_key)
     };
-    // What is `--peer-crl-file` on the command line may stand here as that, or as `crl-file` among
-    // the settings of peers.
+    // The flag `--peer-crl-file` may have been written under that name or as `crl-file` in the peer section.
     let side = section.split('-').next().unwrap_or("");
     let with_side = format!("{side}-{name}");
-    let by_name = |name: &str| key_of(&|flag| spelling::is_same(flag.name, name));
+    let by_name = |name: &str| find_key(&|flag| spelling::is_same(flag.name, name));
     let whole = format!("{section}{name}");
-    key_of(&|flag| spelling::is_same(flag.file_key, &whole))
+    find_key(&|flag| spelling::is_same(flag.file_key, &whole))
         .or_else(|| by_name(&with_side))
         .or_else(|| by_name(name))
         .or_else(|| {
@@ -176,16 +163,15 @@ fn meant(section: &str, name: &str) -> Option<&'static str> {
             let near =
                 spelling::nearest(name, here.map(|key| key.split('.').next().unwrap_or(key)))?;
             let whole = format!("{section}{near}");
-            key_of(&|flag| flag.file_key.starts_with(&whole)).map(|key| &key[..whole.len()])
+            find_key(&|flag| flag.file_key.starts_with(&whole)).map(|key| &key[..whole.len()])
         })
-        .or_else(|| key_of(&|flag| spelling::is_same(last(flag.file_key), name)))
+        .or_else(|| find_key(&|flag| spelling::is_same(last(flag.file_key), name)))
 }
 
-/// Stores one value in the form its kind has in a file.
 fn store(flag: &Flag, node: &Rc<Node>, config: &mut Config) -> Result<(), FileError> {
     let key = flag.file_key;
-    let text = || node.text().ok_or_else(|| wrong_form(key, "a text", node));
-    let meaning = |error| FileError::Meaning {
+    let text = || node.text().ok_or_else(|| wrong_form(key, "a string", node));
+    let invalid_value = |error| FileError::Meaning {
         key: key.to_owned(),
         error,
     };
@@ -195,14 +181,14 @@ fn store(flag: &Flag, node: &Rc<Node>, config: &mut Config) -> Result<(), FileEr
             _ => return Err(wrong_form(key, "a boolean", node)),
         },
         Kind::Count(field) => {
-            *field(config) = number(key, "a whole number not below zero", node)?;
+            *field(config) = number(key, "a non-negative integer", node)?;
         }
-        Kind::Count32(field) => *field(config) = number(key, "a number of 32 bits", node)?,
-        Kind::Number(field) => *field(config) = number(key, "a whole number", node)?,
+        Kind::Count32(field) => *field(config) = number(key, "an unsigned 32-bit integer", node)?,
+        Kind::Number(field) => *field(config) = number(key, "an integer", node)?,
         Kind::Span(field) => {
             *field(config) = Span::from_nanos(number(key, "a number of nanoseconds", node)?);
         }
-        // What a choice allows is checked later, with etcd's text for a file.
+        // Choices are validated later, to produce etcd's error message for files.
         Kind::Text(field) | Kind::Choice(_, field) => *field(config) = text()?.to_owned(),
         Kind::EnforcedChoice(_) => {
             text()?;
@@ -219,7 +205,7 @@ fn store(flag: &Flag, node: &Rc<Node>, config: &mut Config) -> Result<(), FileEr
         Kind::Origins(_) | Kind::Hosts(_) | Kind::Gates | Kind::Path(_) => {
             let value = text()?;
             if !value.is_empty() {
-                flag.kind.set(config, value.as_ref()).map_err(meaning)?;
+                flag.kind.set(config, value.as_ref()).map_err(invalid_value)?;
             }
         }
         Kind::Set(field) => *field(config) = texts(key, node)?,
@@ -246,14 +232,14 @@ fn texts<'a, T: From<&'a str>, C: FromIterator<T>>(
     node: &'a Node,
 ) -> Result<C, FileError> {
     let Node::List(items) = node else {
-        return Err(wrong_form(key, "a list of texts", node));
+        return Err(wrong_form(key, "a list of strings", node));
     };
     items
         .iter()
         .map(|item| {
             item.text()
                 .map(T::from)
-                .ok_or_else(|| wrong_form(key, "a list of texts", item))
+                .ok_or_else(|| wrong_form(key, "a list of strings", item))
         })
         .collect()
 }
@@ -264,7 +250,7 @@ fn wrong_form(key: &str, expected: &'static str, node: &Node) -> FileError {
         (Node::Map(_), ..) => "a map".to_owned(),
         (_, Some(Value::Bool(_)), Some(text)) => format!("the boolean {text}"),
         (_, Some(Value::Integer(_)), Some(text)) => format!("the number {text}"),
-        (_, _, Some(text)) => format!("the text {text:?}"),
+        (_, _, Some(text)) => format!("the string {text:?}"),
         (_, _, None) => "nothing".to_owned(),
     };
     FileError::Form {

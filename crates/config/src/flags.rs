@@ -1,14 +1,12 @@
-//! The flag table: every flag of etcd 3.7.1, each in one row.
+//! The flag table, with one row for each flag of etcd 3.7.1.
 //!
-//! A row holds the name, the kind with the way to the value's field, the default, the class, and
-//! the help. Everything else follows from it: the command line, the environment, the keys of the
-//! configuration file, the help text, the start-up notices and the rows of `COMPAT.md`.
+//! The table drives the command line, environment variables, configuration file keys, help text, startup
+//! warnings and the rows of `COMPAT.md`.
 //!
-//! The class says what this release makes of a flag:
+//! Each flag has a support level:
 //!
-//! - [`Class::Works`]: it does what it does in etcd.
-//! - [`Class::NoEffect`]: it is accepted and changes nothing; when it is set off its default, a
-//!   line at start says why.
+//! - [`Class::Works`]: it behaves as in etcd.
+//! - [`Class::NoEffect`]: it is accepted but ignored. A non-default value logs a warning with the reason.
 //!
 //! Source: v3.7.1 `server/embed/config.go` (`NewConfig`, `AddFlags`), `server/etcdmain/config.go`.
 
@@ -20,28 +18,28 @@ use super::value::Kind::{
 
 use Class::{NoEffect, Works};
 
-/// What this release makes of a flag.
+/// Whether a flag has an effect in Kvorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
-    /// It does what it does in etcd.
+    /// Behaves as in etcd.
     Works,
-    /// It is accepted and changes nothing, for this reason.
+    /// Accepted but ignored, for the given reason.
     NoEffect(&'static str),
 }
 
-/// One flag.
+/// The definition of a server flag.
 pub struct Flag {
-    /// Name without dashes in front.
+    /// Name without leading dashes.
     pub name: &'static str,
     /// Default as text; empty means that nothing is set.
     pub default: &'static str,
-    /// What this release makes of it.
+    /// Whether the flag has an effect.
     pub class: Class,
     /// One line of help; empty hides the flag.
     pub help: &'static str,
-    /// Path of keys in the configuration file, joined by dots; empty when the file has none.
+    /// Dotted key path in the configuration file; empty if the flag cannot be set there.
     pub(super) file_key: &'static str,
-    /// Kind of the value, and where it goes.
+    /// The value's type and its field in `Config`.
     pub(super) kind: Kind,
 }
 
@@ -90,14 +88,14 @@ pub fn all() -> impl Iterator<Item = &'static Flag> {
     SECTIONS.iter().flat_map(|(_, flags)| flags.iter())
 }
 
-/// The flag of a name without dashes.
+/// Looks up a flag by its name without dashes.
 #[must_use]
 pub fn find(name: &str) -> Option<&'static Flag> {
     all().find(|flag| flag.name == name)
 }
 
 impl Config {
-    /// The configuration when nothing is said at all.
+    /// The configuration with every flag at its default.
     #[must_use]
     pub fn defaults() -> Self {
         let mut config = Self::default();
@@ -108,78 +106,78 @@ impl Config {
     }
 }
 
-const NO_WRITES: &str = "nothing waits for a write to a peer: what it does not take is dropped";
+const NO_WRITES: &str = "writes to peers never block; messages for a slow peer are dropped";
 const NO_SNAPSHOTS: &str = "this server keeps one checkpoint instead of snapshot files";
 const NO_BACKEND: &str =
-    "it tunes the backend of the official server, which this one does not have";
-const OLD: &str = "it belongs to older releases";
+    "Kvorum does not use etcd's bbolt backend";
+const OLD: &str = "it is a legacy flag";
 
 /// The flags by section: name, kind and field, default, class; then the help.
 #[rustfmt::skip]
 pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
     ("Member", &[
         flag("name", Text(|c| &mut c.name), "default", Works,
-            "Name of this member, for people to read."),
+            "Human-readable name of this member."),
         flag("data-dir", Path(|c| &mut c.data_dir), "", Works,
-            "Data directory; when empty, the name with '.etcd' behind it."),
+            "Path to the data directory. Defaults to '<name>.etcd'."),
         flag("wal-dir", Path(|c| &mut c.wal_dir), "", Works,
-            "Directory of the write-ahead log, if it is to lie outside the data directory."),
+            "Path to a dedicated WAL directory. Defaults to a subdirectory of --data-dir."),
         flag("snapshot-count", Count(|c| &mut c.snapshot_count), "10000", Works,
-            "Applied entries between two checkpoints, at least; the raft log in memory is cut, too."),
+            "Minimum number of applied entries between checkpoints; also controls in-memory raft log trimming."),
         flag("snapshot-catchup-entries",
             Count(|c| &mut c.snapshot_catchup_entries),
             "5000", Works,
-            "Applied entries that stay in memory when it is cut, for slow followers."),
+            "Number of applied entries kept in memory so that slow followers can catch up."),
         flag("heartbeat-interval", Count(|c| &mut c.heartbeat_interval_ms), "100", Works,
-            "Milliseconds between two heartbeats of the leader."),
+            "Interval between leader heartbeats, in milliseconds."),
         flag("election-timeout", Count(|c| &mut c.election_timeout_ms), "1000", Works,
-            "Milliseconds without a leader before an election; at least five heartbeats."),
+            "Election timeout in milliseconds; at least 5 times --heartbeat-interval."),
         flag("initial-election-tick-advance",
             Bool(|c| &mut c.initial_election_tick_advance),
             "true", Works,
-            "Shorten the wait for the first election after a start."),
+            "Shorten the first election timeout after startup."),
         flag("listen-peer-urls", Urls(|c| &mut c.listen_peer_urls), "http://localhost:2380", Works,
-            "URLs to listen on for peers."),
+            "URLs to listen on for peer traffic."),
         flag("listen-client-urls",
             Urls(|c| &mut c.listen_client_urls),
             "http://localhost:2379", Works,
-            "URLs to listen on for clients: gRPC, and HTTP if it has no listeners of its own."),
+            "URLs to listen on for client gRPC traffic, and for HTTP unless --listen-client-http-urls is set."),
         flag("listen-client-http-urls", Urls(|c| &mut c.listen_client_http_urls), "", Works,
-            "URLs to listen on for HTTP alone; takes HTTP away from --listen-client-urls."),
+            "URLs to listen on for client HTTP traffic. If set, --listen-client-urls serves only gRPC."),
         flag("max-snapshots", Count(|c| &mut c.max_snapshots), "5", NoEffect(NO_SNAPSHOTS),
-            "Raft snapshot files to keep, 0 for all. Deprecated."),
+            "Maximum number of raft snapshot files to retain (0 for unlimited). Deprecated."),
         flag("max-wals", Count(|c| &mut c.max_wals), "5", Works,
-            "Files of the write-ahead log to keep, 0 for all."),
+            "Maximum number of WAL files to retain (0 for unlimited)."),
         flag("memory-mlock", Bool(|c| &mut c.memory_mlock), "false", NoEffect(NO_BACKEND),
-            "Keep the pages of the backend in memory."),
+            "Lock the backend's pages in memory."),
         flag("quota-backend-bytes", Number(|c| &mut c.quota_backend_bytes), "0", Works,
-            "Size at which puts are refused; 0 for 2 GiB, negative for no limit."),
+            "Database size in bytes above which puts are rejected (0 for 2 GiB, negative for unlimited)."),
         flag("backend-bbolt-freelist-type",
             Text(|c| &mut c.backend_bbolt_freelist_type),
             "map", NoEffect(NO_BACKEND),
-            "Free list of the official backend, 'array' or 'map'."),
+            "Freelist type of the bbolt backend: 'array' or 'map'."),
         flag("backend-batch-interval",
             Span(|c| &mut c.backend_batch_interval),
             "0s", NoEffect(NO_BACKEND),
-            "Longest time between two commits of the official backend."),
+            "Maximum time between backend commits."),
         flag("backend-batch-limit",
             Number(|c| &mut c.backend_batch_limit),
             "0", NoEffect(NO_BACKEND),
-            "Operations between two commits of the official backend."),
+            "Maximum number of operations per backend commit."),
         flag("max-txn-ops", Count(|c| &mut c.max_txn_ops), "128", Works,
-            "Operations allowed in one list of a transaction."),
+            "Maximum number of operations in a transaction's compare, success or failure list."),
         flag("max-request-bytes", Count(|c| &mut c.max_request_bytes), "1572864", Works,
-            "Largest request in bytes."),
+            "Maximum client request size in bytes."),
         flag("max-concurrent-streams",
             Count32(|c| &mut c.max_concurrent_streams),
             "4294967295", Works,
-            "Streams a client may open on one connection."),
+            "Maximum number of concurrent streams per client connection."),
         flag("grpc-keepalive-min-time", Span(|c| &mut c.grpc_keepalive_min_time), "5s", Works,
-            "Least time between two pings of a client."),
+            "Minimum interval between client pings."),
         flag("grpc-keepalive-interval", Span(|c| &mut c.grpc_keepalive_interval), "2h", Works,
-            "Time between two pings of the server, 0 for none."),
+            "Idle time after which the server pings a client (0 to disable)."),
         flag("grpc-keepalive-timeout", Span(|c| &mut c.grpc_keepalive_timeout), "20s", Works,
-            "Wait for the answer to a ping before the connection is closed, 0 for none."),
+            "Time to wait for a ping response before closing the connection (0 to disable)."),
         flag("enable-grpc-gateway",
             Bool(|c| &mut c.enable_grpc_gateway),
             "true", Works,
@@ -189,56 +187,56 @@ pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
         flag("socket-reuse-address", Bool(|c| &mut c.socket_reuse_address), "false", Works,
             "Set SO_REUSEADDR on listeners.").file_key("socket-options.reuse-address"),
         flag("raft-read-timeout", Span(|c| &mut c.raft_read_timeout), "5s", Works,
-            "Read time-out of connections between peers, at least 5s."),
+            "Read timeout for peer connections (minimum 5s)."),
         flag("raft-write-timeout", Span(|c| &mut c.raft_write_timeout), "5s", NoEffect(NO_WRITES),
-            "Write time-out of connections between peers, at least 5s."),
+            "Write timeout for peer connections (minimum 5s)."),
     ]),
     ("Clustering", &[
         flag("initial-advertise-peer-urls",
             Urls(|c| &mut c.initial_advertise_peer_urls),
             "http://localhost:2380", Works,
-            "Peer URLs of this member, as the others are to reach it."),
+            "Peer URLs to advertise to the rest of the cluster."),
         flag("initial-cluster",
             Text(|c| &mut c.initial_cluster),
             "default=http://localhost:2380", Works,
-            "Founding members as 'name=url,name=url'."),
+            "Initial cluster members as 'name=url,name=url'."),
         flag("initial-cluster-state",
             Choice(&["new", "existing"], |c| &mut c.initial_cluster_state),
             "new", Works,
-            "'new' to found a cluster, 'existing' to join one."),
+            "'new' to bootstrap a cluster, 'existing' to join one."),
         flag("initial-cluster-token", Text(|c| &mut c.initial_cluster_token), "etcd-cluster", Works,
-            "Text that keeps the ids of clusters apart."),
+            "Token that makes the cluster and member IDs unique during bootstrap."),
         flag("advertise-client-urls",
             Urls(|c| &mut c.advertise_client_urls),
             "http://localhost:2379", Works,
-            "Client URLs of this member, as clients are to reach it."),
+            "URLs to advertise to clients."),
         flag("discovery-srv", Text(|c| &mut c.discovery.srv), "", Works,
-            "Domain whose SRV records name the founding members."),
+            "DNS domain whose SRV records list the initial members."),
         flag("discovery-srv-name", Text(|c| &mut c.discovery.srv_name), "", Works,
             "Suffix of the SRV service name."),
         flag("discovery-token", Text(|c| &mut c.discovery.token), "", Works,
-            "Token of the cluster at the discovery service.").file_key("discovery-config.token"),
+            "Token that identifies the cluster to the discovery service.").file_key("discovery-config.token"),
         flag("discovery-endpoints", Set(|c| &mut c.discovery.endpoints), "", Works,
             "Endpoints of the discovery service.").file_key("discovery-config.client.endpoints"),
         flag("discovery-dial-timeout",
             Span(|c| &mut c.discovery.dial_timeout),
             "2s", Works,
-            "Time-out of a dial to the discovery service.")
+            "Timeout for connecting to the discovery service.")
             .file_key("discovery-config.client.dial-timeout"),
         flag("discovery-request-timeout",
             Span(|c| &mut c.discovery.request_timeout),
             "5s", Works,
-            "Time-out of a request to the discovery service.")
+            "Timeout for requests to the discovery service.")
             .file_key("discovery-config.client.request-timeout"),
         flag("discovery-keepalive-time",
             Span(|c| &mut c.discovery.keepalive_time),
             "2s", Works,
-            "Time between two pings to the discovery service.")
+            "Interval between pings to the discovery service.")
             .file_key("discovery-config.client.keepalive-time"),
         flag("discovery-keepalive-timeout",
             Span(|c| &mut c.discovery.keepalive_timeout),
             "6s", Works,
-            "Wait for the discovery service's answer to a ping.")
+            "Time to wait for a ping response from the discovery service.")
             .file_key("discovery-config.client.keepalive-timeout"),
         flag("discovery-insecure-transport",
             Bool(|c| &mut c.discovery.insecure_transport),
@@ -254,33 +252,33 @@ pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
             "Client certificate for the discovery service.")
             .file_key("discovery-config.client.secure.cert"),
         flag("discovery-key", Path(|c| &mut c.discovery.key), "", Works,
-            "Key of that certificate.").file_key("discovery-config.client.secure.key"),
+            "Private key for --discovery-cert.").file_key("discovery-config.client.secure.key"),
         flag("discovery-cacert", Path(|c| &mut c.discovery.cacert), "", Works,
-            "Authorities that may sign the discovery service's certificate.")
+            "CA bundle for verifying the discovery service's certificate.")
             .file_key("discovery-config.client.secure.cacert"),
         flag("discovery-user", Text(|c| &mut c.discovery.user), "", Works,
-            "User at the discovery service, or 'user:password'.")
+            "User name, or 'user:password', for the discovery service.")
             .file_key("discovery-config.client.auth.username"),
         flag("discovery-password", Text(|c| &mut c.discovery.password), "", Works,
-            "Password at the discovery service.").file_key("discovery-config.client.auth.password"),
+            "Password for the discovery service.").file_key("discovery-config.client.auth.password"),
         flag("discovery-fallback",
             Choice(&["exit", "proxy"], |c| &mut c.discovery_fallback),
             "exit", Works,
-            "What to do when the cluster is full; only 'exit' is left.").not_in_file(),
+            "Action when the discovered cluster is full; only 'exit' is supported.").not_in_file(),
         flag("strict-reconfig-check",
             Bool(|c| &mut c.strict_reconfig_check),
             "true", Works,
-            "Refuse member changes that would cost the quorum."),
+            "Reject membership changes that would cause quorum loss."),
         flag("pre-vote", Bool(|c| &mut c.pre_vote), "true", Works,
-            "Ask for a pre-vote before an election."),
+            "Use raft pre-vote, so that a rejoining member does not disrupt the cluster."),
         flag("auto-compaction-retention",
             Text(|c| &mut c.auto_compaction_retention),
             "0", Works,
-            "History to keep: hours or a duration, or revisions; 0 switches automatic compaction off."),
+            "History kept by automatic compaction: hours, a duration or a revision count (0 to disable)."),
         flag("auto-compaction-mode",
             Text(|c| &mut c.auto_compaction_mode),
             "periodic", Works,
-            "What --auto-compaction-retention counts: 'periodic' for time, 'revision' for revisions."),
+            "Interpret --auto-compaction-retention as a time ('periodic') or a revision count ('revision')."),
         flag("v2-deprecation",
             EnforcedChoice(&["write-only", "write-only-skip-check", "write-only-drop-data", "gone"]),
             "write-only", NoEffect("the default is enforced"),
@@ -296,79 +294,79 @@ pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
     ]),
     ("Security", &[
         flag("cert-file", Path(|c| &mut c.client_tls.cert_file), "", Works,
-            "Certificate of the client listeners.").file_key("client-transport-security.cert-file"),
+            "TLS certificate for the client listeners.").file_key("client-transport-security.cert-file"),
         flag("key-file", Path(|c| &mut c.client_tls.key_file), "", Works,
-            "Key of that certificate.").file_key("client-transport-security.key-file"),
+            "Private key for --cert-file.").file_key("client-transport-security.key-file"),
         flag("client-cert-file", Path(|c| &mut c.client_tls.client_cert_file), "", Works,
-            "Certificate to show when dialling out, if it is another one.")
+            "Client certificate for outgoing connections. Defaults to --cert-file.")
             .file_key("client-transport-security.client-cert-file"),
         flag("client-key-file", Path(|c| &mut c.client_tls.client_key_file), "", Works,
-            "Key of that certificate.").file_key("client-transport-security.client-key-file"),
+            "Private key for --client-cert-file.").file_key("client-transport-security.client-key-file"),
         flag("client-cert-auth",
             Bool(|c| &mut c.client_tls.client_cert_auth),
             "false", Works,
-            "Ask callers for a certificate and verify it.")
+            "Require and verify client certificates.")
             .file_key("client-transport-security.client-cert-auth"),
         flag("client-crl-file", Path(|c| &mut c.client_tls.crl_file), "", Works,
-            "List of revoked certificates."),
+            "Revocation list for client certificates."),
         flag("client-cert-allowed-hostname",
             List(|c| &mut c.client_tls.allowed_hostnames),
             "", Works,
-            "Host names a caller's certificate may carry.")
+            "Host names allowed in client certificates.")
             .file_key("client-transport-security.allowed-hostname"),
         flag("trusted-ca-file", Path(|c| &mut c.client_tls.trusted_ca_file), "", Works,
-            "Authorities that may sign callers' certificates.")
+            "CA bundle for verifying client certificates.")
             .file_key("client-transport-security.trusted-ca-file"),
         flag("auto-tls", Bool(|c| &mut c.client_tls.auto), "false", Works,
-            "Make a certificate at start.").file_key("client-transport-security.auto-tls"),
+            "Use a generated self-signed certificate for client TLS.").file_key("client-transport-security.auto-tls"),
         flag("peer-cert-file", Path(|c| &mut c.peer_tls.cert_file), "", Works,
-            "Certificate of the peer listeners.").file_key("peer-transport-security.cert-file"),
+            "TLS certificate for the peer listeners.").file_key("peer-transport-security.cert-file"),
         flag("peer-key-file", Path(|c| &mut c.peer_tls.key_file), "", Works,
-            "Key of that certificate.").file_key("peer-transport-security.key-file"),
+            "Private key for --peer-cert-file.").file_key("peer-transport-security.key-file"),
         flag("peer-client-cert-file", Path(|c| &mut c.peer_tls.client_cert_file), "", Works,
-            "Certificate to show when dialling out, if it is another one.")
+            "Client certificate for connections to peers. Defaults to --peer-cert-file.")
             .file_key("peer-transport-security.client-cert-file"),
         flag("peer-client-key-file", Path(|c| &mut c.peer_tls.client_key_file), "", Works,
-            "Key of that certificate.").file_key("peer-transport-security.client-key-file"),
+            "Private key for --peer-client-cert-file.").file_key("peer-transport-security.client-key-file"),
         flag("peer-client-cert-auth",
             Bool(|c| &mut c.peer_tls.client_cert_auth),
             "false", Works,
-            "Ask callers for a certificate and verify it.")
+            "Require and verify client certificates from peers.")
             .file_key("peer-transport-security.client-cert-auth"),
         flag("peer-crl-file", Path(|c| &mut c.peer_tls.crl_file), "", Works,
-            "List of revoked certificates."),
+            "Revocation list for peer certificates."),
         flag("peer-cert-allowed-hostname",
             List(|c| &mut c.peer_tls.allowed_hostnames),
             "", Works,
-            "Host names a caller's certificate may carry.")
+            "Host names allowed in peer certificates.")
             .file_key("peer-transport-security.allowed-hostname"),
         flag("peer-cert-allowed-cn", List(|c| &mut c.peer_tls.allowed_cns), "", Works,
-            "Common names a peer's certificate may carry.")
+            "Common names allowed in peer certificates.")
             .file_key("peer-transport-security.allowed-cn"),
         flag("peer-trusted-ca-file", Path(|c| &mut c.peer_tls.trusted_ca_file), "", Works,
-            "Authorities that may sign callers' certificates.")
+            "CA bundle for verifying peer certificates.")
             .file_key("peer-transport-security.trusted-ca-file"),
         flag("peer-auto-tls", Bool(|c| &mut c.peer_tls.auto), "false", Works,
-            "Make a certificate at start.").file_key("peer-transport-security.auto-tls"),
+            "Use a generated self-signed certificate for peer TLS.").file_key("peer-transport-security.auto-tls"),
         flag("peer-skip-client-san-verification",
             Bool(|c| &mut c.peer_tls.skip_client_san_verification),
             "false", Works,
-            "Do not compare a peer's address with the names in its certificate.")
+            "Do not check a peer's address against the subject alternative names in its certificate.")
             .file_key("peer-transport-security.skip-client-san-verification"),
         flag("self-signed-cert-validity",
             Count(|c| &mut c.self_signed_cert_validity),
             "1", Works,
-            "Life of generated certificates in years."),
+            "Validity of generated certificates, in years."),
         flag("cipher-suites", List(|c| &mut c.cipher_suites), "", Works,
-            "TLS cipher suites; when empty, a safe default."),
+            "Comma-separated TLS cipher suites. Defaults to all secure suites."),
         flag("tls-min-version", Text(|c| &mut c.tls_min_version), "TLS1.2", Works,
-            "Lowest TLS version, 'TLS1.2' or 'TLS1.3'."),
+            "Minimum TLS version: 'TLS1.2' or 'TLS1.3'."),
         flag("tls-max-version", Text(|c| &mut c.tls_max_version), "", Works,
-            "Highest TLS version, 'TLS1.2' or 'TLS1.3'; when empty, the newest."),
+            "Maximum TLS version: 'TLS1.2' or 'TLS1.3'. Defaults to the latest."),
         flag("cors", Origins(|c| &mut c.cors), "*", Works,
-            "Origins browsers may call from; '*' for all."),
+            "Allowed CORS origins ('*' for all)."),
         flag("host-whitelist", Hosts(|c| &mut c.host_whitelist), "*", Works,
-            "Host headers accepted without TLS; '*' for all."),
+            "Allowed Host headers for requests without TLS ('*' for all)."),
     ]),
     ("Auth", &[
         flag("auth-token",
@@ -376,7 +374,7 @@ pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
             "simple", Works,
             "Token type: 'simple', or 'jwt,sign-method=M,priv-key=FILE,pub-key=FILE,ttl=5m'."),
         flag("bcrypt-cost", Count(|c| &mut c.bcrypt_cost), "10", Works,
-            "Cost factor of password hashes, 4 to 31."),
+            "bcrypt cost for password hashes, from 4 to 31."),
         flag("auth-token-ttl", Count(|c| &mut c.auth_token_ttl_seconds), "300", Works,
             "Seconds after which an unused simple token expires."),
     ]),
@@ -386,9 +384,9 @@ pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
             "false", Works,
             "Serve CPU profiles at /debug/pprof/ on the client URLs."),
         flag("metrics", Text(|c| &mut c.metrics), "basic", Works,
-            "'basic', or 'extensive' to add histograms of gRPC calls."),
+            "Level of detail: 'basic', or 'extensive' to add gRPC latency histograms."),
         flag("listen-metrics-urls", Urls(|c| &mut c.listen_metrics_urls), "", Works,
-            "More URLs to listen on, for metrics and health alone."),
+            "Additional URLs that serve only the metrics and health endpoints."),
         flag("enable-distributed-tracing",
             Bool(|c| &mut c.tracing.enabled),
             "false", Works,
@@ -404,25 +402,25 @@ pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
         flag("distributed-tracing-instance-id",
             Text(|c| &mut c.tracing.instance_id),
             "", Works,
-            "Name of this process in traces."),
+            "Instance ID of this member in traces."),
         flag("distributed-tracing-sampling-rate",
             Number(|c| &mut c.tracing.sampling_rate),
             "0", Works,
-            "Traces per million calls that have no 'traceparent'."),
+            "Number of calls to trace per million calls without a 'traceparent' header."),
     ]),
     ("Logging", &[
         flag("logger", Text(|c| &mut c.log.logger), "zap", Works,
-            "Kind of logger; only 'zap', which means JSON lines."),
+            "Logger type; only 'zap' is supported."),
         flag("log-outputs", Paths(|c| &mut c.log.outputs), "default", Works,
-            "Where the log goes: 'default', 'stderr', 'stdout', 'systemd/journal', or paths."),
+            "Log destinations: 'default', 'stderr', 'stdout', 'systemd/journal' or file paths."),
         flag("log-level", Text(|c| &mut c.log.level), "info", Works,
-            "Lowest level written: debug, info, warn, error, panic or fatal."),
+            "Minimum log level: debug, info, warn, error, panic or fatal."),
         flag("log-format", Text(|c| &mut c.log.format), "json", Works,
-            "'json' or 'console'."),
+            "Log format: 'json' or 'console'."),
         flag("enable-log-rotation",
             Bool(|c| &mut c.log.rotation),
             "false", Works,
-            "Rotate the one file in --log-outputs."),
+            "Rotate the log file. --log-outputs must contain exactly one file."),
         flag("log-rotation-config-json",
             Text(|c| &mut c.log.rotation_json),
             "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}", Works,
@@ -430,53 +428,53 @@ pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
     ]),
     ("Features and maintenance", &[
         flag("feature-gates", Gates, "", Works,
-            "Features to switch, as 'Name=true,Other=false':"),
+            "Features to enable or disable, as 'Name=true,Other=false':"),
         flag("corrupt-check-time", Span(|c| &mut c.corrupt_check_time), "0s", Works,
-            "Time between two comparisons of hashes with the peers, 0 for never."),
+            "Interval between corruption checks, which compare hashes with peers (0 to disable)."),
         flag("compact-hash-check-time",
             Span(|c| &mut c.compact_hash_check_time),
             "1m", Works,
-            "Time between two comparisons of compaction hashes."),
+            "Interval between comparisons of compaction hashes with peers."),
         flag("compaction-batch-limit",
             Number(|c| &mut c.compaction_batch_limit),
             "1000", Works,
-            "Revisions visited in one step of a compaction; 0 for 1000, negative for no limit."),
+            "Maximum revisions visited per compaction batch (0 for 1000, negative for unlimited)."),
         flag("compaction-sleep-interval",
             Span(|c| &mut c.compaction_sleep_interval),
             "10ms", Works,
-            "Pause between two steps of a compaction; 0 for 10ms."),
+            "Pause between compaction batches (0 for 10ms)."),
         flag("watch-progress-notify-interval",
             Span(|c| &mut c.watch_progress_notify_interval),
             "10m", Works,
-            "Time between two progress notices of a watcher; 0 for 10m."),
+            "Interval between watch progress notifications (0 for 10m)."),
         flag("downgrade-check-time", Span(|c| &mut c.downgrade_check_time), "5s", Works,
-            "Interval at which the leader logs the members that a downgrade waits for, 0 for never."),
+            "Interval at which the leader logs which members a downgrade is waiting for (0 to disable)."),
         flag("warning-apply-duration", Span(|c| &mut c.warning_apply_duration), "100ms", Works,
-            "Log requests that take longer to apply."),
+            "Log a warning if applying a request takes longer than this."),
         flag("warning-unary-request-duration",
             Span(|c| &mut c.warning_unary_request_duration),
             "300ms", Works,
-            "Log calls that take longer."),
+            "Log a warning if a unary request takes longer than this."),
         flag("bootstrap-defrag-threshold-megabytes",
             Count(|c| &mut c.bootstrap_defrag_threshold_megabytes),
             "0", Works,
-            "Defragment at start if it frees so many megabytes, 0 for never."),
+            "Defragment at startup if that frees at least this many megabytes (0 to disable)."),
         flag("max-learners", Number(|c| &mut c.max_learners), "1", Works,
-            "Learners allowed in the cluster."),
+            "Maximum number of learners in the cluster."),
     ]),
     ("Unsafe", &[
         flag("force-new-cluster",
             Bool(|c| &mut c.force_new_cluster),
             "false", Works,
-            "Restart as the only member of the cluster. Only to rescue data."),
+            "Restart as a single-member cluster. For disaster recovery only."),
         flag("unsafe-no-fsync", Bool(|c| &mut c.unsafe_no_fsync), "false", Works,
-            "Never sync files. A crash of the machine loses data."),
+            "Disable fsync. Data is lost if the machine crashes."),
     ]),
-    ("Kvorum's own", &[
+    ("Kvorum extensions", &[
         flag("experimental-kvorum-checkpoint-pause",
             Span(|c| &mut c.kvorum_checkpoint_pause),
             "5s", Works,
-            "Least time between two checkpoints, unless 32 MiB of log came in between."),
+            "Minimum interval between checkpoints, unless the WAL has grown by 32 MiB."),
         flag("experimental-kvorum-digest", Bool(|c| &mut c.kvorum_digest), "true", Works,
             "Compare the result of each log entry with the peers, and raise the CORRUPT alarm if it differs."),
         flag("experimental-kvorum-dashboard",
@@ -486,19 +484,19 @@ pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
         flag("experimental-kvorum-promote-learners",
             Bool(|c| &mut c.kvorum_promote_learners),
             "false", Works,
-            "Promote learners that have caught up, while this member leads."),
+            "When this member is the leader, automatically promote learners that have caught up."),
         flag("experimental-kvorum-scrub-pause",
             Span(|c| &mut c.kvorum_scrub_pause),
             "1h0m0s", Works,
-            "Time between two rounds in which all files of the state are read again; 0 for never."),
+            "Pause between scrubs, which check all checkpoint files for corruption (0 to disable)."),
     ]),
     ("General", &[
         flag("config-file", Path(|c| &mut c.config_file), "", Works,
-            "Configuration file; all other flags and variables are then ignored.").not_in_file(),
+            "Path to a configuration file. If set, all other flags and environment variables are ignored.").not_in_file(),
         flag("version", Bool(|c| &mut c.version), "false", Works,
             "Print the version and exit.").not_in_file(),
     ]),
-    ("Old flags, read and forgotten", &[
+    ("Ignored legacy flags", &[
         ignored("cluster-active-size"),
         ignored("cluster-remove-delay"),
         ignored("cluster-sync-interval"),

@@ -1,7 +1,7 @@
-//! Feature gates: features switched on or off by name.
+//! Feature gates, which enable or disable features by name.
 //!
-//! `--feature-gates CompactHashCheck=true,AllBeta=false` sets some gates; the rest keep their
-//! defaults. `AllAlpha` and `AllBeta` set every gate of a stage that is not named itself.
+//! `--feature-gates CompactHashCheck=true,AllBeta=false` sets some gates; the rest keep their defaults.
+//! `AllAlpha` and `AllBeta` apply to all gates of that stage that are not set explicitly.
 //!
 //! Source: v3.7.1 `pkg/featuregate/feature_gate.go`, `server/features/etcd_features.go`.
 
@@ -19,13 +19,13 @@ pub enum Gate {
     FastLeaseKeepAlive,
     /// Hashes are compared with the peers before serving.
     InitialCorruptCheck,
-    /// The leader replicates remaining times of leases.
+    /// The leader replicates the remaining TTL of leases.
     LeaseCheckpoint,
-    /// Replicated remaining times are kept.
+    /// Replicated remaining TTLs are persisted.
     LeaseCheckpointPersist,
-    /// Lease revocations get room under overload.
+    /// Lease revocations take priority under overload.
     PriorityRequest,
-    /// Outgoing peer connections start at the advertised address.
+    /// Outgoing peer connections use the advertised address as their source.
     SetMemberLocalAddr,
     /// The health service says "not serving" during a defragmentation.
     StopGRPCServiceOnDefrag,
@@ -33,17 +33,17 @@ pub enum Gate {
     TxnModeWriteWithSharedBuffer,
 }
 
-/// How settled a feature is.
+/// The maturity of a feature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// Off by default, may change or go.
+    /// Off by default; may change or be removed.
     Alpha,
-    /// On by default, is going to stay.
+    /// On by default; expected to stay.
     Beta,
 }
 
 impl Stage {
-    /// The stage as help and metrics write it.
+    /// The name used in help and metrics.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -52,7 +52,6 @@ impl Stage {
         }
     }
 
-    /// The gate that sets all of a stage.
     fn group(self) -> &'static str {
         match self {
             Self::Alpha => "AllAlpha",
@@ -61,7 +60,6 @@ impl Stage {
     }
 }
 
-/// One row per gate: name, stage, and what the switch comes to in this release.
 const GATES: [(Gate, &str, Stage, Effect); 9] = [
     (
         Gate::CompactHashCheck,
@@ -119,18 +117,14 @@ const GATES: [(Gate, &str, Stage, Effect); 9] = [
     ),
 ];
 
-/// What a gate off its default comes to in this release.
+/// The effect of changing a gate, or the reason why it has none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Effect {
-    /// It switches its feature.
     Works,
-    /// The feature is always on.
     Always,
     /// A keep-alive always waits for a read index.
     Confirmed,
-    /// A revoke that was refused is asked for again until it is done.
     Repeated,
-    /// It tunes a part of the official backend that has no counterpart.
     Elsewhere,
 }
 
@@ -138,9 +132,9 @@ impl Effect {
     fn reason(self) -> &'static str {
         match self {
             Self::Confirmed => "a keep-alive always waits until a quorum has confirmed the leader",
-            Self::Works => "it switches its feature",
-            Self::Always => "since 3.6 what was written down is always kept",
-            Self::Repeated => "a revoke refused under overload is asked for again until it is done",
+            Self::Works => "it enables or disables its feature",
+            Self::Always => "lease checkpoints are always persisted since etcd 3.6",
+            Self::Repeated => "lease revocations rejected under overload are always retried",
             Self::Elsewhere => "it tunes a buffer that this server does not have",
         }
     }
@@ -149,52 +143,52 @@ impl Effect {
 /// The state of all gates.
 #[derive(Clone, Debug, Default)]
 pub struct FeatureGates {
-    /// Gates set by name, groups included, as they are printed.
+    /// Gates and groups that were set explicitly.
     named: BTreeMap<&'static str, bool>,
 }
 
-/// Why a text of gates was refused; the text is etcd's.
+/// An invalid `--feature-gates` value. The messages are etcd's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GateError {
     /// A name without a value.
     #[error("missing bool value for {0}")]
     NoValue(String),
-    /// A value that is no boolean.
+    /// A value that is not a boolean.
     #[error(
         "invalid value of {name}={value}, err: strconv.ParseBool: parsing {value:?}: invalid syntax"
     )]
     NotBool {
         /// The gate.
         name: String,
-        /// What stood behind it.
+        /// The invalid value.
         value: String,
     },
-    /// A name that is no gate.
+    /// An unknown gate.
     #[error("unrecognized feature gate: {0}")]
     Unknown(String),
 }
 
 impl FeatureGates {
-    /// Adds the gates named in a text such as `A=true,B=false`; nothing changes on an error.
+    /// Applies a list such as `A=true,B=false`. On error, nothing changes.
     ///
     /// # Errors
     /// The text is malformed or names an unknown gate.
     pub fn set(&mut self, text: &str) -> Result<(), GateError> {
-        let mut asked: BTreeMap<&'static str, bool> = BTreeMap::new();
+        let mut requested: BTreeMap<&'static str, bool> = BTreeMap::new();
         for part in kvorum_proto::list::items(text) {
             let Some((name, value)) = part.split_once('=') else {
                 return Err(GateError::NoValue(part.trim().to_owned()));
             };
             let (name, value) = (name.trim(), value.trim());
-            let switch = go_bool(value).ok_or_else(|| GateError::NotBool {
+            let enabled = go_bool(value).ok_or_else(|| GateError::NotBool {
                 name: name.to_owned(),
                 value: value.to_owned(),
             })?;
             let known = known_name(name).ok_or_else(|| GateError::Unknown(name.to_owned()))?;
-            asked.insert(known, switch);
+            requested.insert(known, enabled);
         }
-        // A group fills only gates that are not named, so groups may be kept and looked up last.
-        self.named.extend(asked);
+        // Groups are not expanded: `enabled` falls back to them.
+        self.named.extend(requested);
         Ok(())
     }
 
@@ -209,8 +203,7 @@ impl FeatureGates {
             .unwrap_or(*stage == Stage::Beta)
     }
 
-    /// Every gate with its stage and state, ordered by name: what
-    /// `etcd_server_feature_enabled{name,stage}` shows, groups included.
+    /// All groups and gates with their stage and state, sorted by name, for `etcd_server_feature_enabled`.
     pub fn all(&self) -> impl Iterator<Item = (&'static str, Stage, bool)> {
         let groups = [Stage::Alpha, Stage::Beta].map(|stage| {
             let name = stage.group();
@@ -223,14 +216,14 @@ impl FeatureGates {
         groups.into_iter().chain(gates)
     }
 
-    /// Gates off their defaults although they change nothing, each with the reason.
+    /// Non-default gates that have no effect, each with the reason.
     pub fn without_effect(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
         self.changed()
             .filter(|(_, effect)| *effect != Effect::Works)
             .map(|(name, effect)| (name, effect.reason()))
     }
 
-    /// Gates off their defaults, by name or through their group.
+    /// Includes gates changed through their group.
     fn changed(&self) -> impl Iterator<Item = (&'static str, Effect)> {
         GATES
             .iter()
@@ -255,7 +248,7 @@ impl FeatureGates {
 }
 
 impl fmt::Display for FeatureGates {
-    /// The gates that were set, as the start line shows them.
+    /// Formats the explicitly set gates for the startup log.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (at, (name, switch)) in self.named.iter().enumerate() {
             let comma = if at == 0 { "" } else { "," };

@@ -1,10 +1,10 @@
-//! The usage and the help, made from the flag table.
+//! Usage and help text, generated from the flag table.
 
 use super::flags;
 use super::gates::FeatureGates;
 use super::value::Kind;
 
-/// What is printed behind a fault in the command line, and before the help.
+/// Printed after a command-line error and before the help.
 pub(super) const USAGE: &str = "Usage:
 
   etcd [flags]
@@ -18,7 +18,7 @@ pub(super) const USAGE: &str = "Usage:
 
   etcd --config-file FILE
     Start a member from a YAML or JSON file. All other flags and all variables are then ignored.
-    Spans of time are whole nanoseconds there: 600000000000 is ten minutes.
+    Durations in the file are integer nanoseconds: 600000000000 is ten minutes.
 
 Environment:
 
@@ -51,7 +51,7 @@ pub fn text() -> String {
             match flag.class {
                 flags::Class::Works => {}
                 flags::Class::NoEffect(reason) => {
-                    out.push_str(&format!("    Without effect: {reason}.\n"));
+                    out.push_str(&format!("    Has no effect: {reason}.\n"));
                 }
             }
         }

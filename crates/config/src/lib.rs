@@ -5,16 +5,15 @@
 //!                               └── a file  ──► the file alone ─────────────────┴─► checks ──► Config
 //! ```
 //!
-//! Everything that can be said about a flag stands in one row of the [flag table](flags). The
-//! command line wins over the environment, the environment over the default; a configuration
-//! file wins over all of them, and replaces them.
+//! Each flag is defined by one row of the [flag table](flags). Flags override environment variables, which
+//! override defaults. A configuration file replaces both flags and variables.
 //!
-//! [`parse`] reads no clock and writes nothing: what it has to say is in its result, as lines for
-//! the log. Invariants of a [`Config`] that it returns:
+//! [`parse`] reads no clock and writes nothing; it returns its log lines to the caller. In the resulting
+//! [`Config`]:
 //!
-//! - the data directory has a name; the advertised client URLs are not empty while there are
-//!   client listeners;
-//! - heartbeat and election time-out are not zero and in etcd's proportion.
+//! - the data directory is set;
+//! - there are advertised client URLs if there are client listeners;
+//! - the heartbeat interval is positive, and the election timeout is at least five times as long.
 //!
 //! Source: v3.7.1 `server/etcdmain/config.go` (`config.parse`), `server/etcdmain/etcd.go`
 //! (`startEtcdOrProxyV2`).
@@ -62,23 +61,21 @@ pub use validate::{Invalid, auto_compaction_retention};
 
 use kvorum_logging::Line;
 
-/// A configuration that can be used, with what the log should show about it.
+/// A valid configuration and the lines to log about it.
 #[derive(Debug)]
 pub struct Parsed {
     /// The configuration.
     pub config: Config,
-    /// Lines about the environment: to be written before the log is set up, as etcd does, so that
-    /// they are on standard error whatever the log's outputs are.
+    /// Lines about the environment. As in etcd, they go to standard error before logging is set up.
     pub early: Vec<Line>,
-    /// Lines about the configuration: to be written when the log is set up.
+    /// Lines to log once logging is set up.
     pub notices: Vec<Line>,
 }
 
-/// Reads the configuration from the arguments behind the program's name and the environment.
-/// Both may hold any bytes.
+/// Parses the arguments (without the program name) and the environment. Neither needs to be UTF-8.
 ///
 /// # Errors
-/// The process is to end: help or version was asked for, or the configuration cannot be used.
+/// The process must exit: help or the version was requested, or the configuration is invalid.
 pub fn parse(
     arguments: &[impl AsRef<OsStr>],
     variables: &[(OsString, OsString)],
@@ -109,14 +106,14 @@ fn parse_on(
     finish(config, sources, arguments, host)
 }
 
-/// What the chosen sources said beside the values.
+/// The outcome of reading the flags and environment, or the configuration file.
 #[derive(Default)]
 struct Sources {
     /// Names of the flags that were set.
     set: BTreeSet<&'static str>,
     early: Vec<Line>,
     notices: Vec<Line>,
-    /// Why the values cannot be used; the checks are then left out.
+    /// If set, validation is skipped.
     fault: Option<String>,
 }
 
@@ -124,7 +121,7 @@ fn read_arguments(
     arguments: &[&OsStr],
     config: &mut Config,
 ) -> Result<BTreeSet<&'static str>, Exit> {
-    let read = arguments::read(arguments, config).map_err(|fault| match fault {
+    let read = arguments::read(arguments, config).map_err(|error| match error {
         // Go prints the usage on standard error before the help on standard output.
         arguments::Fault::Help => Exit {
             stderr: format!("{}\n", help::USAGE),
@@ -181,7 +178,7 @@ fn read_environment(
 
 fn read_file(config: &mut Config) -> Result<Sources, Exit> {
     let path = std::mem::take(&mut config.config_file);
-    // Nothing of the command line stays.
+    // Discard all command-line flags.
     *config = Config::defaults();
     config.config_file.clone_from(&path);
     let mut sources = Sources::default();
@@ -215,7 +212,6 @@ fn read_file(config: &mut Config) -> Result<Sources, Exit> {
     Ok(sources)
 }
 
-/// Checks the configuration and derives what is missing.
 fn finish(
     mut config: Config,
     sources: Sources,
@@ -226,9 +222,9 @@ fn finish(
         set,
         early,
         mut notices,
-        fault,
+        fault: error,
     } = sources;
-    let checked = match fault {
+    let checked = match error {
         Some(text) => Err(Invalid(text)),
         None => {
             startup::fill_zeros(&mut config);
@@ -254,7 +250,6 @@ fn running_line(arguments: &[&OsStr]) -> Line {
     Line::info("Running: ").texts("args", secrets::redact_arguments(words))
 }
 
-/// The lines of a start that ends because of its configuration.
 fn failed_lines(mut lines: Vec<Line>, arguments: &[&OsStr], text: &str) -> Vec<Line> {
     lines.push(running_line(arguments));
     lines.push(Line::warn("failed to verify flags").field("error", text));
@@ -264,7 +259,7 @@ fn failed_lines(mut lines: Vec<Line>, arguments: &[&OsStr], text: &str) -> Vec<L
     lines
 }
 
-/// etcd runs on four architectures, and on others only when the operator says so.
+/// Like etcd, supports four architectures; others require `ETCD_UNSUPPORTED_ARCH`.
 ///
 /// Source: v3.7.1 `server/etcdmain/etcd.go` (`checkSupportArch`).
 fn check_architecture(variables: &[(OsString, OsString)]) -> Result<(), Exit> {

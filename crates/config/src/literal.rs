@@ -7,7 +7,6 @@ pub(super) const SYNTAX: &str = "parse error";
 /// Go's error for a number outside the range of its type.
 const RANGE: &str = "value out of range";
 
-/// Why text is not an integer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum IntegerError {
     Syntax,

@@ -1,17 +1,17 @@
-//! Settings of older releases that 3.7 does not have any more.
+//! Settings that were removed before etcd 3.7.
 //!
-//! Files and environments keep them for years, so they do not stop a start, with a few exceptions:
-//! settings without which the member would be something else than its operator asked for.
+//! They linger in files and environments for years, so they are ignored, unless that would change the
+//! member's role or security.
 //!
 //! Source: `server/embed/config.go`, `server/etcdmain/config.go` of 3.4 to 3.6.
 
-/// The flags, which are keys of a configuration file as well.
+/// Removed flags, which were also configuration file keys.
 pub(super) const FLAGS: [&str; 47] = [
     "addr",
     "bind-addr",
     "ca-file",
     "debug",
-    // Still a flag, but no key any more.
+    // Still a flag, but no longer a file key.
     "discovery-fallback",
     "experimental-auto-compaction-retention",
     "experimental-backend-bbolt-freelist-type",
@@ -57,7 +57,7 @@ pub(super) const FLAGS: [&str; 47] = [
     "snapshot",
 ];
 
-/// Keys for the client of the discovery service that change nothing here.
+/// Discovery client keys that are accepted but ignored.
 pub(super) const WITHOUT_EFFECT: [&str; 4] = [
     "discovery-config.client.auth.token",
     "discovery-config.client.max-recv-bytes",
@@ -65,11 +65,11 @@ pub(super) const WITHOUT_EFFECT: [&str; 4] = [
     "discovery-config.client.secure.server-name",
 ];
 
-/// Why a member must not start without this setting of an older release; `None` when it may.
+/// Returns why a removed setting is an error, or `None` if it is safe to ignore.
 pub(super) fn refusal(key: &str, value: &str) -> Option<&'static str> {
     let name = key.rsplit_once('.').map_or(key, |(_, name)| name);
     match (name, value) {
-        // Templates write every key.
+        // Templates often list every key with an empty value.
         (_, "") => None,
         ("proxy", "off" | "false" | "no") => None,
         ("proxy", _) => Some("the v2 proxy was removed; use etcd gateway or grpc-proxy"),

@@ -1,7 +1,7 @@
-//! The configuration of one member: what the flags, the environment or the file said, as values.
+//! The configuration of a member as typed values.
 //!
-//! Every field belongs to one row of the [flag table](super::flags); its name, default, range and
-//! help stand there. Here each field says its unit and what zero or empty means.
+//! Names, defaults and help are in the [flag table](super::flags). The fields here document units and the
+//! meaning of zero or empty values.
 //!
 //! Paths are [`OsString`]s: a path is bytes, and need not be UTF-8.
 
@@ -20,10 +20,9 @@ use super::url::Url;
 /// Source: v3.7.1 `server/storage/quota.go` (`DefaultQuotaBytes`).
 pub const QUOTA_BYTES_DEFAULT: i64 = 2 * 1024 * 1024 * 1024;
 
-/// Everything a member is told at its start.
+/// The startup configuration of a member.
 ///
-/// `Config::default()` is blank, a frame to be filled; [`Config::defaults`] holds the defaults of
-/// the flag table.
+/// `Config::default()` is all zeros; use [`Config::defaults`] for the flags' defaults.
 #[derive(Clone, Debug, Default)]
 pub struct Config {
     /// Name of the member; must be a key of [`initial_cluster`](Self::initial_cluster).
@@ -32,49 +31,49 @@ pub struct Config {
     pub data_dir: OsString,
     /// Directory of the write-ahead log; empty means `member/wal` in the data directory.
     pub wal_dir: OsString,
-    /// Applied entries between two raft snapshots.
+    /// Minimum number of applied entries between checkpoints.
     pub snapshot_count: u64,
-    /// Entries kept in memory behind a snapshot.
+    /// Applied entries kept in memory for slow followers.
     pub snapshot_catchup_entries: u64,
     /// Raft snapshot files kept; zero keeps all.
     pub max_snapshots: u64,
-    /// Log files kept; zero keeps all.
+    /// WAL files kept; zero keeps all.
     pub max_wals: u64,
-    /// Heartbeat of the leader in milliseconds, never zero.
+    /// Heartbeat interval in milliseconds, never zero.
     pub heartbeat_interval_ms: u64,
-    /// Election time-out in milliseconds, at least five heartbeats and at most 50,000.
+    /// Election timeout in milliseconds, at least five heartbeats and at most 50,000.
     pub election_timeout_ms: u64,
     /// Whether the first election after boot may come early.
     pub initial_election_tick_advance: bool,
     /// Listeners for peers.
     pub listen_peer_urls: Vec<Url>,
-    /// Listeners for clients: gRPC, and HTTP unless there are HTTP listeners of their own.
+    /// Listeners for gRPC, and for HTTP unless `listen_client_http_urls` is set.
     pub listen_client_urls: Vec<Url>,
-    /// Listeners for HTTP alone; empty serves HTTP on the client listeners.
+    /// HTTP-only listeners; may be empty.
     pub listen_client_http_urls: Vec<Url>,
     /// Extra listeners for metrics and health; may be empty.
     pub listen_metrics_urls: Vec<Url>,
-    /// Whether memory is to be locked; see the flag's class.
+    /// Accepted but ignored.
     pub memory_mlock: bool,
     /// Quota in bytes; zero means [`QUOTA_BYTES_DEFAULT`], negative means none.
     pub quota_backend_bytes: i64,
-    /// Kind of free list of the official backend; see the flag's class.
+    /// Accepted but ignored.
     pub backend_bbolt_freelist_type: String,
-    /// Commit interval of the official backend; see the flag's class.
+    /// Accepted but ignored.
     pub backend_batch_interval: Span,
-    /// Commit batch of the official backend; see the flag's class.
+    /// Accepted but ignored.
     pub backend_batch_limit: i64,
-    /// Operations in one list of a transaction.
+    /// Maximum operations in each list of a transaction.
     pub max_txn_ops: u64,
     /// Largest request in bytes.
     pub max_request_bytes: u64,
-    /// Streams of one client connection.
+    /// Maximum concurrent streams per client connection.
     pub max_concurrent_streams: u32,
-    /// Least time between two pings of a client.
+    /// Minimum interval between client pings.
     pub grpc_keepalive_min_time: Span,
-    /// Time between two pings of the server; zero pings never.
+    /// Interval between server pings; zero disables them.
     pub grpc_keepalive_interval: Span,
-    /// Wait for the answer to a ping; zero pings never.
+    /// Timeout for a ping's acknowledgment; zero disables pings.
     pub grpc_keepalive_timeout: Span,
     /// Whether the JSON gateway is served.
     pub enable_grpc_gateway: bool,
@@ -82,11 +81,11 @@ pub struct Config {
     pub socket_reuse_port: bool,
     /// Whether listeners set `SO_REUSEADDR`.
     pub socket_reuse_address: bool,
-    /// Read time-out of peer connections, at least five seconds.
+    /// Read timeout of peer connections, at least five seconds.
     pub raft_read_timeout: Span,
-    /// Write time-out of peer connections, at least five seconds.
+    /// Write timeout of peer connections, at least five seconds.
     pub raft_write_timeout: Span,
-    /// Features switched on and off by name.
+    /// Enabled and disabled features.
     pub feature_gates: FeatureGates,
 
     /// Peer URLs announced to the cluster.
@@ -95,7 +94,7 @@ pub struct Config {
     pub initial_cluster: String,
     /// `new` or `existing`.
     pub initial_cluster_state: String,
-    /// Text mixed into the ids of members and cluster.
+    /// Hashed into the member and cluster IDs.
     pub initial_cluster_token: String,
     /// Client URLs announced to the cluster.
     pub advertise_client_urls: Vec<Url>,
@@ -109,7 +108,7 @@ pub struct Config {
     pub auto_compaction_retention: String,
     /// `periodic` or `revision`.
     pub auto_compaction_mode: String,
-    /// Always `write-only`: etcd 3.7 enforces its default whatever is asked for.
+    /// Always `write-only`: etcd 3.7 ignores other values.
     pub v2_deprecation: String,
     /// Serve the v2 API.
     pub enable_v2: bool,
@@ -118,7 +117,7 @@ pub struct Config {
     pub client_tls: Tls,
     /// TLS of the peer listeners.
     pub peer_tls: Tls,
-    /// Life of generated certificates in years.
+    /// Validity of generated certificates in years.
     pub self_signed_cert_validity: u64,
     /// Cipher suites by their Go names; empty means the default list.
     pub cipher_suites: Vec<String>,
@@ -135,24 +134,24 @@ pub struct Config {
     pub auth_token: OsString,
     /// Cost factor of password hashes.
     pub bcrypt_cost: u64,
-    /// Life of a simple token in seconds.
+    /// TTL of a simple token in seconds.
     pub auth_token_ttl_seconds: u64,
 
     /// Whether profiles are served.
     pub enable_pprof: bool,
     /// `basic` or `extensive`.
     pub metrics: String,
-    /// Where traces go.
+    /// Distributed tracing settings.
     pub tracing: Tracing,
 
-    /// What is logged, how, and where to.
+    /// Logging settings.
     pub log: LogSettings,
 
-    /// Time between two comparisons of hashes with the peers; zero never compares.
+    /// Interval between hash comparisons with the peers; zero disables them.
     pub corrupt_check_time: Span,
-    /// Time between two comparisons of compaction hashes, never zero.
+    /// Interval between compaction hash comparisons, never zero.
     pub compact_hash_check_time: Span,
-    /// Least time between two checkpoints; zero for none.
+    /// Minimum interval between checkpoints; may be zero.
     pub kvorum_checkpoint_pause: Span,
     /// Compare the digests of applied entries with the peers.
     pub kvorum_digest: bool,
@@ -160,61 +159,61 @@ pub struct Config {
     pub kvorum_dashboard: String,
     /// Promote learners that have caught up, while this member leads.
     pub kvorum_promote_learners: bool,
-    /// Time between two rounds of the scrub; zero for no scrub.
+    /// Pause between scrubs; zero disables scrubbing.
     pub kvorum_scrub_pause: Span,
-    /// Revisions removed in one step of a compaction; zero leaves the choice to the server.
+    /// Revisions visited per compaction batch; zero means the default.
     pub compaction_batch_limit: i64,
-    /// Pause between two steps of a compaction; zero leaves the choice to the server.
+    /// Pause between compaction batches; zero means the default.
     pub compaction_sleep_interval: Span,
-    /// Time between two progress notices of a watcher; zero means the server's default.
+    /// Interval between watch progress notifications; zero means the default.
     pub watch_progress_notify_interval: Span,
-    /// Time between two looks at a running downgrade.
+    /// Interval between downgrade status checks.
     pub downgrade_check_time: Span,
     /// An apply that takes longer is logged.
     pub warning_apply_duration: Span,
     /// A unary call that takes longer is logged.
     pub warning_unary_request_duration: Span,
-    /// Defragment at start if it frees so many megabytes; zero never does.
+    /// Defragment at startup if that frees at least this many megabytes; zero disables it.
     pub bootstrap_defrag_threshold_megabytes: u64,
     /// Learners allowed in the cluster.
     pub max_learners: i64,
 
     /// Whether to restart as the only member of the cluster.
     pub force_new_cluster: bool,
-    /// Whether to leave out every sync: fast, and unsafe.
+    /// Skips all fsync calls, at the risk of data loss.
     pub unsafe_no_fsync: bool,
     /// Path of the configuration file; empty without one.
     pub config_file: OsString,
-    /// Whether only the version is asked for.
+    /// Print the version and exit.
     pub version: bool,
     /// What to do when discovery says that the cluster is full.
     pub discovery_fallback: String,
 }
 
-/// TLS of one kind of listener.
+/// TLS flags for either client or peer connections.
 #[derive(Clone, Debug, Default)]
 pub struct Tls {
     /// Certificate of the listener, a PEM file.
     pub cert_file: OsString,
-    /// Its key.
+    /// Private key for `cert_file`.
     pub key_file: OsString,
-    /// Certificate used when dialling out; empty uses [`cert_file`](Self::cert_file).
+    /// Certificate for outgoing connections; empty uses [`cert_file`](Self::cert_file).
     pub client_cert_file: OsString,
-    /// Its key.
+    /// Private key for `client_cert_file`.
     pub client_key_file: OsString,
-    /// Whether clients must show a certificate.
+    /// Whether clients must present a certificate.
     pub client_cert_auth: bool,
-    /// Revocation list, a DER file.
+    /// Certificate revocation list, in DER or PEM.
     pub crl_file: OsString,
-    /// Authorities that may sign client certificates.
+    /// CA bundle for verifying certificates.
     pub trusted_ca_file: OsString,
-    /// Names allowed in the certificate's list of hosts; empty allows all.
+    /// Allowed subject alternative names; empty allows all.
     pub allowed_hostnames: Vec<String>,
     /// Common names allowed; empty allows all.
     pub allowed_cns: Vec<String>,
-    /// Whether to make a certificate at start.
+    /// Generate a self-signed certificate at startup.
     pub auto: bool,
-    /// Whether the certificate's names are not compared with the caller's address.
+    /// Skips matching the client's address against its certificate.
     pub skip_client_san_verification: bool,
 }
 
@@ -243,23 +242,23 @@ pub struct Discovery {
     pub token: String,
     /// Endpoints of the discovery service.
     pub endpoints: BTreeSet<String>,
-    /// Time-out of a dial.
+    /// Connect timeout.
     pub dial_timeout: Span,
-    /// Time-out of a request.
+    /// Request timeout.
     pub request_timeout: Span,
-    /// Time between two pings.
+    /// Interval between pings.
     pub keepalive_time: Span,
-    /// Wait for the answer to a ping.
+    /// Timeout for a ping's acknowledgment.
     pub keepalive_timeout: Span,
     /// Whether the service is called without TLS.
     pub insecure_transport: bool,
-    /// Whether its certificate is not verified.
+    /// Skips verification of the service's certificate.
     pub insecure_skip_tls_verify: bool,
     /// Client certificate.
     pub cert: OsString,
-    /// Its key.
+    /// Private key for `cert`.
     pub key: OsString,
-    /// Authorities that may sign the service's certificate.
+    /// CA bundle for verifying the service's certificate.
     pub cacert: OsString,
     /// User, or `user:password`.
     pub user: String,
@@ -267,7 +266,7 @@ pub struct Discovery {
     pub password: String,
 }
 
-/// Where traces go.
+/// Distributed tracing settings.
 #[derive(Clone, Debug, Default)]
 pub struct Tracing {
     /// Whether traces are sent at all.
@@ -293,13 +292,13 @@ impl Config {
         }
     }
 
-    /// Records that one step of a compaction visits; a negative limit is none, as in etcd.
+    /// Records visited per compaction step. As in etcd, a negative limit means unlimited.
     #[must_use]
     pub fn compaction_step_records(&self) -> usize {
         usize::try_from(self.compaction_batch_limit).unwrap_or(usize::MAX)
     }
 
-    /// Whole heartbeats in an election time-out, at least five.
+    /// The election timeout in heartbeat intervals, at least five.
     #[must_use]
     pub fn election_ticks(&self) -> u64 {
         self.election_timeout_ms / self.heartbeat_interval_ms.max(1)

@@ -1,9 +1,9 @@
-//! Names of settings that were written in another way than theirs: `data_dir`, `DATA-DIR`, `datadir`, `data-dri`.
+//! Fuzzy matching of misspelled setting names: `data_dir`, `DATA-DIR`, `datadir`, `data-dri`.
 
-/// A name of so many letters is not the beginning of another one by chance.
+/// Shorter names could be a prefix of another name by chance.
 const WORD_LETTERS_MIN: usize = 6;
 
-/// The known name that `name` was most likely meant to be. Of names that are equally near the first is taken.
+/// Returns the most similar known name, if any is close enough. Ties go to the first.
 pub(super) fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let written = letters(name);
     // A third of a name may be wrong.
@@ -25,13 +25,11 @@ pub(super) fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> O
         .map(|(_, known)| known)
 }
 
-/// Whether two names differ in nothing but case and separators.
 pub(super) fn is_same(one: &str, other: &str) -> bool {
     letters(one) == letters(other)
 }
 
-/// Whether two names differ in nothing but case, separators, and one letter that is missing, added, wrong, or swapped with the
-/// next one.
+/// A typo is one missing, extra, wrong or transposed letter. Case and separators are ignored.
 pub(super) fn is_slip(one: &str, other: &str) -> bool {
     distance(&letters(one), &letters(other)) <= 1
 }
@@ -43,7 +41,7 @@ fn letters(name: &str) -> String {
         .collect()
 }
 
-/// Letters to add, remove, replace or swap with their neighbour to turn one word into the other.
+/// Counts insertions, deletions, substitutions and transpositions.
 fn distance(from: &str, to: &str) -> usize {
     let (from, to): (Vec<char>, Vec<char>) = (from.chars().collect(), to.chars().collect());
     // rows[i][j]: the distance between the first i letters of one and the first j of the other.
@@ -70,7 +68,7 @@ mod tests {
     #[test]
     fn finds_the_name_that_was_meant() {
         let known = ["name", "data-dir", "wal-dir", "initial-cluster-token"];
-        for (written, meant) in [
+        for (written, expected) in [
             ("data_dir", Some("data-dir")),
             ("dataDir", Some("data-dir")),
             ("data-dri", Some("data-dir")),
@@ -80,7 +78,7 @@ mod tests {
             ("x", None),
             ("storage", None),
         ] {
-            assert_eq!(nearest(written, known.into_iter()), meant, "{written:?}");
+            assert_eq!(nearest(written, known.into_iter()), expected, "{written:?}");
         }
     }
 

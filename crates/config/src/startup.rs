@@ -1,5 +1,4 @@
-//! What a configuration turns into before the member starts: derived values, the notices that the
-//! log shows about them, and the line that shows the whole configuration.
+//! Derived configuration values, startup warnings, and the log line that shows the whole configuration.
 //!
 //! Source: v3.7.1 `server/embed/config.go` (`UpdateDefaultClusterFromName`),
 //! `server/etcdmain/etcd.go` (`startEtcdOrProxyV2`), `server/etcdmain/config.go`
@@ -19,10 +18,9 @@ use super::url::Url;
 use crate::version;
 use kvorum_logging::Line;
 
-/// The least time-out of a peer connection.
 const RAFT_TIMEOUT_MIN: Span = Span::from_millis(5_000);
 
-/// Flags that go away, with etcd's warnings.
+/// Deprecated flags, with etcd's warnings.
 const DEPRECATED: [(&str, &str); 2] = [
     (
         "max-snapshots",
@@ -35,11 +33,9 @@ const DEPRECATED: [(&str, &str); 2] = [
     ),
 ];
 
-/// An address to aim at when the machine's own is looked for. It belongs to documentation, and no
-/// packet is sent to it.
+/// A reserved documentation address, used only to look up the default route. No packet is sent.
 const ELSEWHERE: &str = "192.0.2.1:9";
 
-/// Raises time-outs below their least value.
 pub(super) fn raise_raft_timeouts(config: &mut Config, lines: &mut Vec<Line>) {
     let fields = [
         ("raft-read-timeout", &mut config.raft_read_timeout),
@@ -54,10 +50,10 @@ pub(super) fn raise_raft_timeouts(config: &mut Config, lines: &mut Vec<Line>) {
     }
 }
 
-/// Replaces zeros that mean "the default", and values that are enforced.
+/// Also overwrites `v2_deprecation`, whose value is enforced.
 pub(super) fn fill_zeros(config: &mut Config) {
     let defaults = Config::defaults();
-    let spans = [
+    let durations = [
         (
             &mut config.compaction_sleep_interval,
             defaults.compaction_sleep_interval,
@@ -71,9 +67,9 @@ pub(super) fn fill_zeros(config: &mut Config) {
             defaults.warning_unary_request_duration,
         ),
     ];
-    for (span, default) in spans {
-        if *span == Span::default() {
-            *span = default;
+    for (duration, default) in durations {
+        if *duration == Span::default() {
+            *duration = default;
         }
     }
     if config.compaction_batch_limit == 0 {
@@ -88,11 +84,10 @@ pub(super) fn fill_zeros(config: &mut Config) {
     "write-only".clone_into(&mut config.v2_deprecation);
 }
 
-/// Derives what is missing from what is there.
+/// Derives the advertised URLs, initial cluster and data directory where they are not set.
 ///
-/// A member that listens on all addresses and keeps the default of an advertised URL would
-/// announce `localhost`, which no other machine can use; it announces this machine's address
-/// instead. A member with a name of its own and no list of members is its cluster's only one.
+/// A member that listens on all interfaces advertises the machine's address instead of the default
+/// `localhost`. A named member without `--initial-cluster` forms a single-member cluster.
 pub(super) fn derive(config: &mut Config, lines: &mut Vec<Line>, default_host: Option<IpAddr>) {
     let defaults = Config::defaults();
     if let Some(host) = default_host {
@@ -132,11 +127,13 @@ pub(super) fn derive(config: &mut Config, lines: &mut Vec<Line>, default_host: O
         let line = Line::warn("'data-dir' was empty; using default");
         lines.push(line.text("data-dir", config.data_dir.display()));
     }
-    // As in the list of members. Only the data directory may have been named otherwise before.
+    // Strip quotes as in `--initial-cluster`. This comes last, because an existing data directory may have
+    // them in its name.
     config.name = list::bare(&config.name).to_owned();
 }
 
-/// Puts `host` into an advertised URL that was left alone while its listener is on all addresses.
+/// Applies only if the advertised URL is the default and the listener is on `0.0.0.0`. Returns whether it
+/// did.
 fn announce(advertised: &mut [Url], default: &[Url], listen: &[Url], host: IpAddr) -> bool {
     let (Some(first), Some(listener)) = (advertised.first_mut(), listen.first()) else {
         return false;
@@ -160,7 +157,6 @@ pub(super) fn default_host() -> Option<IpAddr> {
         .filter(|ip| !ip.is_loopback())
 }
 
-/// The lines about flags that are deprecated or change nothing in this release.
 pub(super) fn notices(config: &Config, set: &BTreeSet<&'static str>) -> Vec<Line> {
     let mut lines: Vec<Line> = DEPRECATED
         .into_iter()
@@ -174,12 +170,12 @@ pub(super) fn notices(config: &Config, set: &BTreeSet<&'static str>) -> Vec<Line
             continue;
         };
         if flag.help.is_empty() || !flag.kind.is_same(&mut config, &mut defaults) {
-            let line = Line::warn("flag is accepted without effect");
+            let line = Line::warn("flag is accepted but has no effect");
             lines.push(line.field("flag", flag.name).field("reason", reason));
         }
     }
     for (gate, reason) in config.feature_gates.without_effect() {
-        let line = Line::warn("feature gate is accepted without effect");
+        let line = Line::warn("feature gate is accepted but has no effect");
         lines.push(line.field("gate", gate).field("reason", reason));
     }
     if config.feature_gates.enabled(Gate::SetMemberLocalAddr) && config.local_address().is_none() {
@@ -205,8 +201,8 @@ impl Config {
 
     /// The line at the start of a member: its versions and its configuration.
     ///
-    /// `member_initialized` says whether the member restarts from a log, so that the flags about
-    /// the founding of the cluster do not count.
+    /// If `member_initialized`, the member restarts from its WAL and the initial cluster flags are left
+    /// blank.
     #[must_use]
     pub fn start_line(&self, member_initialized: bool) -> Line {
         let cpus = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);

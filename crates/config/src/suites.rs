@@ -3,8 +3,7 @@
 //! Source: Go 1.25 `crypto/tls/cipher_suites.go` (`CipherSuites`, `InsecureCipherSuites`); etcd v3.7.1
 //! `client/pkg/tlsutil/cipher_suites.go` (`GetCipherSuite`).
 
-/// Names with their numbers (the registry "TLS Cipher Suites" of IANA), and whether this release speaks them. The others
-/// have no forward secrecy or ciphers that have been broken.
+/// Name, IANA ID and whether it is supported. Unsupported suites lack forward secrecy or use a broken cipher.
 const SUITES: [(&str, u16, bool); 27] = [
     ("TLS_AES_128_GCM_SHA256", 0x1301, true),
     ("TLS_AES_256_GCM_SHA384", 0x1302, true),
@@ -79,12 +78,12 @@ mod tests {
 
     #[test]
     fn what_is_supported_is_spoken_and_nothing_else() {
-        let spoken = aws_lc_rs::default_provider().cipher_suites;
-        let spoken: Vec<u16> = spoken.iter().map(|suite| suite.suite().into()).collect();
+        let available = aws_lc_rs::default_provider().cipher_suites;
+        let available: Vec<u16> = available.iter().map(|suite| suite.suite().into()).collect();
         for (name, number, supported) in SUITES {
-            assert_eq!(spoken.contains(&number), supported, "{name}");
+            assert_eq!(available.contains(&number), supported, "{name}");
         }
         let listed = |number: &u16| SUITES.iter().any(|(_, known, _)| known == number);
-        assert!(spoken.iter().all(listed), "{spoken:?}");
+        assert!(available.iter().all(listed), "{available:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! Whole configurations: what a command line, an environment or a file becomes.
+//! Tests that parse complete configurations.
 
 mod files;
 
@@ -13,7 +13,7 @@ use super::{Exit, Parsed, STATUS_FAILED, STATUS_OK, STATUS_USAGE, parse_on};
 use kvorum_logging::Line;
 use tempfile::TempDir;
 
-/// Flags of the release with their variables and defaults, written apart from the flag table.
+/// etcd's flags, variables and defaults, maintained independently of the flag table.
 const EXPECTED_FLAGS: &str = include_str!("../testdata/flags-3.7.tsv");
 
 /// Flags that etcd does not have.
@@ -25,7 +25,7 @@ const OWN_FLAGS: [&str; 5] = [
     "experimental-kvorum-scrub-pause",
 ];
 
-/// Flags of older releases that are read and forgotten.
+/// Legacy flags that are accepted but ignored.
 const OLD_FLAGS: [&str; 15] = [
     "cluster-active-size",
     "cluster-remove-delay",
@@ -61,7 +61,6 @@ fn parse(arguments: &[&str], variables: &[(&str, &str)]) -> Result<Parsed, Exit>
     parse_with(arguments, variables, None)
 }
 
-/// Parses arguments that are right.
 fn config(arguments: &[&str]) -> Config {
     let parsed = parse(arguments, &[]);
     parsed
@@ -77,7 +76,7 @@ fn messages(lines: &[Line]) -> Vec<&str> {
     lines.iter().map(Line::message).collect()
 }
 
-/// The error of a line `failed to verify flags`, which ends the process with 1.
+/// Returns the error in the `failed to verify flags` log line.
 fn refusal(exit: &Exit) -> String {
     assert_eq!(exit.status, STATUS_FAILED, "{exit:?}");
     let line = exit
@@ -91,15 +90,14 @@ fn refusal(exit: &Exit) -> String {
 }
 
 fn check_refused(arguments: &[&str], error: &str) {
-    let exit = parse(arguments, &[]).expect_err("a configuration that is refused");
+    let exit = parse(arguments, &[]).expect_err("the configuration should be rejected");
     assert_eq!(refusal(&exit), error, "{arguments:?}");
 }
 
-/// A command line that cannot be read: the error, and the usage behind it.
 fn check_usage(arguments: &[&str], error: &str) {
-    let exit = parse(arguments, &[]).expect_err("a command line that cannot be read");
+    let exit = parse(arguments, &[]).expect_err("the command line should be rejected");
     assert_eq!(exit.status, STATUS_USAGE, "{arguments:?}");
-    let (first, usage) = exit.stderr.split_once('\n').expect("lines");
+    let (first, usage) = exit.stderr.split_once('\n').expect("error line followed by usage");
     assert_eq!(first, error, "{arguments:?}");
     assert!(usage.starts_with("Usage:"), "{usage:?}");
 }
@@ -116,11 +114,11 @@ fn the_table_holds_every_flag_of_the_release() {
         })
         .collect();
     assert_eq!(rows.len(), 113);
-    let (own, of_etcd): (Vec<_>, Vec<_>) =
+    let (own, etcd_flags): (Vec<_>, Vec<_>) =
         flags::all().partition(|flag| flag.name.starts_with("experimental-kvorum-"));
     assert_eq!(texts(own.iter().map(|flag| flag.name)), texts(OWN_FLAGS));
     let is_v2 = |name| ["enable-v2", "discovery", "discovery-proxy"].contains(&name);
-    let (old, current): (Vec<_>, Vec<_>) = of_etcd
+    let (old, current): (Vec<_>, Vec<_>) = etcd_flags
         .into_iter()
         .filter(|flag| !is_v2(flag.name))
         .partition(|flag| flag.help.is_empty());
@@ -276,7 +274,7 @@ fn variables_stand_in_for_flags() {
         ("ETCD_VERSION", "3.5.0"),
         ("PATH", "/bin"),
     ];
-    let parsed = parse(&["--pre-vote=false"], &variables).expect("a configuration");
+    let parsed = parse(&["--pre-vote=false"], &variables).expect("valid configuration");
     assert_eq!(parsed.config.name, "a");
     assert!(!parsed.config.pre_vote);
     assert_eq!(
@@ -303,7 +301,7 @@ fn variables_stand_in_for_flags() {
 fn a_variable_beside_its_flag_is_fatal() {
     let exit = parse(&["--name", "a"], &[("ETCD_NAME", "a")]).expect_err("a conflict");
     assert_eq!(exit.status, STATUS_FAILED);
-    let line = exit.lines.last().expect("a line");
+    let line = exit.lines.last().expect("at least one log line");
     assert_eq!(line.level(), kvorum_logging::Level::Fatal);
     assert_eq!(
         line.message(),
@@ -478,7 +476,7 @@ fn tls_that_contradicts_itself_is_refused_with_the_texts_of_etcd() {
     );
     check_refused(
         &["--auto-tls", "--client-cert-auth"],
-        "--client-cert-auth does not go with --auto-tls, which verifies nobody: give --cert-file and --key-file",
+        "--client-cert-auth cannot be used with --auto-tls, which does not verify clients; use --cert-file and --key-file",
     );
     check_refused(
         &["--peer-client-key-file=f"],
@@ -531,7 +529,7 @@ fn flags_without_effect_are_named_when_they_are_changed() {
         ],
         &[],
     );
-    let notices = parsed.expect("a configuration").notices;
+    let notices = parsed.expect("valid configuration").notices;
     let named = |what: &str| -> Vec<String> {
         let values = notices.iter().filter_map(|line| line.value(what));
         texts(values.filter_map(|value| value.as_str()))
@@ -551,7 +549,7 @@ fn local_address_is_the_first_routable_ip_of_the_advertised_peer_urls() {
     let check = |gate: bool, urls: &str, expected: &str| {
         let gate = format!("--feature-gates=SetMemberLocalAddr={gate}");
         let urls = format!("--initial-advertise-peer-urls={urls}");
-        let parsed = parse(&["--name=a", &gate, &urls], &[]).expect("a configuration");
+        let parsed = parse(&["--name=a", &gate, &urls], &[]).expect("valid configuration");
         assert_eq!(
             parsed.config.local_address(),
             expected.parse().ok(),
@@ -580,7 +578,7 @@ fn flags_that_work_bring_no_notice() {
         ],
         &[],
     );
-    let parsed = parsed.expect("a configuration");
+    let parsed = parsed.expect("valid configuration");
     assert!(
         parsed
             .notices
@@ -596,7 +594,7 @@ fn flags_that_work_bring_no_notice() {
 #[test]
 fn deprecated_flags_are_warned_of_and_enforced() {
     let parsed = parse(&["--max-snapshots=5", "--v2-deprecation=gone"], &[]);
-    let parsed = parsed.expect("a configuration");
+    let parsed = parsed.expect("valid configuration");
     assert_eq!(parsed.config.v2_deprecation, "write-only");
     let messages = messages(&parsed.notices);
     for text in [
@@ -624,7 +622,7 @@ fn a_listener_on_all_addresses_announces_this_machine() {
         "--listen-peer-urls=http://0.0.0.0:7",
         "--data-dir=d",
     ];
-    let parsed = parse_with(&arguments, &[], Some(host)).expect("a configuration");
+    let parsed = parse_with(&arguments, &[], Some(host)).expect("valid configuration");
     assert_eq!(
         texts(&parsed.config.initial_advertise_peer_urls),
         ["http://10.0.0.7:7"]
@@ -634,7 +632,7 @@ fn a_listener_on_all_addresses_announces_this_machine() {
         ["http://localhost:2379"]
     );
     assert_eq!(parsed.config.initial_cluster, "a=http://10.0.0.7:7");
-    let line = parsed.notices.last().expect("a line");
+    let line = parsed.notices.last().expect("at least one log line");
     assert_eq!(line.message(), "detected default host for advertise");
 }
 
@@ -647,7 +645,7 @@ fn a_peer_port_of_zero_is_accepted_beside_the_default_peer_url() {
 
 #[test]
 fn timeouts_of_peers_are_raised_to_their_least_value() {
-    let parsed = parse(&["--raft-read-timeout=1s"], &[]).expect("a configuration");
+    let parsed = parse(&["--raft-read-timeout=1s"], &[]).expect("valid configuration");
     assert_eq!(parsed.config.raft_read_timeout.to_string(), "5s");
     assert_eq!(
         messages(&parsed.early),
@@ -679,7 +677,7 @@ fn the_start_line_shows_the_configuration() {
     }
 }
 
-/// `caf\xe9`: the name of a folder in Latin-1.
+/// A directory name that is not valid UTF-8.
 const LATIN_1: &[u8] = b"caf\xe9";
 
 #[test]
@@ -695,13 +693,13 @@ fn paths_may_hold_any_bytes() {
     ];
     let arguments: Vec<&OsStr> = arguments.iter().map(OsString::as_os_str).collect();
     let config = parse_on(&arguments, &[], None)
-        .expect("a configuration")
+        .expect("valid configuration")
         .config;
     assert_eq!((&*config.data_dir, &*config.wal_dir), (path, path));
     assert_eq!(config.peer_tls.trusted_ca_file, path);
     let variables = [("ETCD_DATA_DIR".into(), path.to_owned())];
     let config = parse_on(&[], &variables, None)
-        .expect("a configuration")
+        .expect("valid configuration")
         .config;
     assert_eq!(config.data_dir, path);
 }
@@ -720,7 +718,7 @@ fn what_must_be_text_is_refused_by_name_when_it_is_none() {
         let error = format!("invalid value \"caf\\xE9\" for flag -{flag}: not valid UTF-8\n");
         assert!(exit.stderr.starts_with(&error), "{}", exit.stderr);
     }
-    let exit = parse_on(&[], &[("ETCD_NAME".into(), value.to_owned())], None).expect_err("a name");
+    let exit = parse_on(&[], &[("ETCD_NAME".into(), value.to_owned())], None).expect_err("the name is not UTF-8");
     assert_eq!(
         refusal(&exit),
         "invalid value \"caf\\xE9\" for ETCD_NAME: not valid UTF-8"
@@ -730,11 +728,11 @@ fn what_must_be_text_is_refused_by_name_when_it_is_none() {
 #[test]
 fn paths_with_quotes_blanks_or_comments_are_refused_unless_they_exist() {
     for (path, reason) in [
-        ("\"/var/lib/etcd\"", "quotes around it"),
-        ("'d'", "quotes around it"),
-        ("d\r", "a carriage return at its end"),
-        (" d", "blanks around it"),
-        ("/var/lib/etcd # the disk", "a comment behind it"),
+        ("\"/var/lib/etcd\"", "surrounding quotes"),
+        ("'d'", "surrounding quotes"),
+        ("d\r", "a trailing carriage return"),
+        (" d", "leading or trailing whitespace"),
+        ("/var/lib/etcd # the disk", "a trailing comment"),
     ] {
         let exit = parse(&[], &[("ETCD_DATA_DIR", path)]).expect_err(path);
         let error = format!("invalid value {path:?} for ETCD_DATA_DIR: the path has {reason}");
@@ -742,15 +740,15 @@ fn paths_with_quotes_blanks_or_comments_are_refused_unless_they_exist() {
     }
     check_refused(
         &["--name=a\r"],
-        "--name \"a\\r\" has a carriage return at its end, and the data directory would be named \
+        "--name \"a\\r\" has a trailing carriage return, and the data directory would be named \
          after it",
     );
     let quoted = config(&["--name='a'", "--data-dir=d"]);
     assert_eq!(quoted.name, "a");
-    quoted.founding_members().expect("the member itself");
-    let scratch = TempDir::new().expect("a temporary folder");
+    quoted.founding_members().expect("unquoted name is in the initial cluster");
+    let scratch = TempDir::new().expect("create temporary directory");
     let path = scratch.path().join("d ").display().to_string();
-    std::fs::create_dir(&path).expect("a folder");
+    std::fs::create_dir(&path).expect("create directory");
     assert_eq!(config(&["--data-dir", &path]).data_dir, OsStr::new(&path));
 }
 
@@ -767,25 +765,25 @@ fn misspelled_variables_are_refused_while_their_flag_is_not_set() {
         ("ETCD_INITIAL-CLUSTER", "ETCD_INITIAL_CLUSTER"),
     ] {
         let exit = parse(&[], &[(variable, "x")]).expect_err(variable);
-        let error = format!("environment variable {variable:?} is not read; did you mean {right}?");
+        let error = format!("environment variable {variable:?} is not recognized; did you mean {right}?");
         assert_eq!(refusal(&exit), error);
     }
     let variables = [("ETCD_DATA_DIR", "right"), ("ETCD_data_dir", "wrong")];
-    let parsed = parse(&["--name=a"], &variables).expect("a configuration");
+    let parsed = parse(&["--name=a"], &variables).expect("valid configuration");
     assert_eq!(parsed.config.data_dir, "right");
 }
 
 #[test]
 fn variables_of_others_stop_no_start() {
     let variables = [
-        // Kubernetes and docker make these for a service called "etcd".
+        // Kubernetes and Docker define these for a service named "etcd".
         ("ETCD_SERVICE_HOST", "10.0.0.1"),
         ("ETCD_SERVICE_PORT", "2379"),
         ("ETCD_SERVICE_PORT_CLIENT", "2379"),
         ("ETCD_PORT", "tcp://10.0.0.1:2379"),
         ("ETCD_PORT_2379_TCP", "tcp://10.0.0.1:2379"),
         ("ETCD_PORT_2379_TCP_ADDR", "10.0.0.1"),
-        // Images and scripts.
+        // Defined by container images and scripts.
         ("ETCD_VER", "v3.7.1"),
         ("ETCD_BASE_DIR", "/opt"),
         ("ETCD_CONF_FILE", "/opt/etcd.yaml"),
@@ -794,7 +792,7 @@ fn variables_of_others_stop_no_start() {
         ("ETCD_LOG_OUTPUT", "stderr"),
         ("ETCD_DATA-DIR", ""),
     ];
-    let parsed = parse(&["--name=a"], &variables).expect("a configuration");
+    let parsed = parse(&["--name=a"], &variables).expect("valid configuration");
     let unrecognized = "unrecognized environment variable";
     let named = messages(&parsed.early)
         .into_iter()

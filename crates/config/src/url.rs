@@ -1,3 +1,3 @@
-//! URLs of listeners and members: [`kvorum_proto::address`] says which ones there are.
+//! URL types, re-exported from [`kvorum_proto::address`].
 
 pub use kvorum_proto::address::{Scheme, Url, UrlError};

@@ -1,7 +1,4 @@
-//! The checks of a whole configuration, in etcd's order and with etcd's texts.
-//!
-//! First come etcd's own checks, then those its listeners make, last what this release cannot do
-//! yet. The first fault ends the checking.
+//! Validates a configuration in etcd's order and with etcd's messages, stopping at the first error.
 //!
 //! Source: v3.7.1 `server/embed/config.go` (`Validate`, `checkBindURLs`, `checkHostURLs`),
 //! `server/embed/config_logging.go` (`setupLogging`), `server/embed/etcd.go`
@@ -21,18 +18,16 @@ use super::url::{Scheme, Url};
 use super::value::stray_characters;
 use kvorum_logging::{self as log, Line};
 
-/// The longest election time-out in milliseconds.
 const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
-/// An election time-out is at least so many heartbeats.
 const HEARTBEATS_PER_ELECTION_MIN: u64 = 5;
-/// Samples per million calls: all of them.
+/// In samples per million calls.
 const SAMPLING_RATE_MAX: i64 = 1_000_000;
-/// The most octets a request may have before a warning.
+/// A larger `--max-request-bytes` logs a warning.
 const REQUEST_BYTES_RECOMMENDED_MAX: u64 = 10 * 1024 * 1024;
-/// The largest quota before a warning, in bytes.
+/// A larger quota logs a warning.
 const QUOTA_BYTES_SUGGESTED_MAX: i64 = 8 * 1024 * 1024 * 1024;
 
-/// Why a configuration is refused; the text is what etcd prints where etcd has one.
+/// A validation error. The message matches etcd's where it has one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Invalid(pub(super) String);
@@ -143,7 +138,7 @@ fn check_urls(config: &Config) -> Result<(), Invalid> {
     Ok(())
 }
 
-/// A listener binds to an address of this machine, never to a name that would be looked up.
+/// Listeners need an IP address or `localhost`.
 fn check_bind(urls: &[Url]) -> Result<(), Invalid> {
     for url in urls.iter().filter(|url| !url.is_unix()) {
         if url.host() != "localhost" && url.host().parse::<IpAddr>().is_err() {
@@ -308,7 +303,7 @@ fn check_tls_versions(config: &Config) -> Result<(), Invalid> {
     Ok(())
 }
 
-/// What etcd's listeners refuse before they bind.
+/// The checks that etcd makes when it sets up its listeners.
 fn check_listeners(config: &Config) -> Result<(), Invalid> {
     let (client, peer) = (&config.client_tls, &config.peer_tls);
     cipher_suites(&config.cipher_suites).map_err(Invalid)?;
@@ -379,7 +374,7 @@ fn check_own_certificate(client: &Tls) -> Result<(), Invalid> {
     ];
     match ignored.into_iter().find(|(_, is_set)| *is_set) {
         Some((flag, _)) if client.auto && client.is_empty() => invalid(format!(
-            "{flag} does not go with --auto-tls, which verifies nobody: give --cert-file and --key-file"
+            "{flag} cannot be used with --auto-tls, which does not verify clients; use --cert-file and --key-file"
         )),
         _ => Ok(()),
     }
@@ -412,9 +407,8 @@ fn check_certificates(tls: &Tls) -> Result<(), Invalid> {
     Ok(())
 }
 
-/// Reads `--auto-compaction-retention` in the sense of `--auto-compaction-mode`.
-///
-/// None switches automatic compaction off.
+/// Parses `--auto-compaction-retention` according to `--auto-compaction-mode`. `None` disables automatic
+/// compaction.
 ///
 /// # Errors
 /// The text is neither a number nor a duration.
@@ -438,7 +432,7 @@ pub fn auto_compaction_retention(config: &Config) -> Result<Option<Retention>, I
     };
     Ok(match span.to_duration() {
         Duration::ZERO => None,
-        // etcd takes the nanoseconds of a duration for revisions.
+        // etcd treats the duration's nanoseconds as a revision count.
         time if by_revision => {
             let revisions = time.as_nanos().try_into().unwrap_or(u64::MAX);
             Some(Retention::Revisions(revisions))

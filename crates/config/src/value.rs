@@ -1,7 +1,4 @@
-//! Values of flags: which kinds there are, how each is read from text, and what is wrong with a
-//! text that cannot be read.
-//!
-//! The texts of the errors are Go's, because tests and scripts look for them.
+//! Flag value types and their parsers. Error messages match Go's, because tests and scripts rely on them.
 //!
 //! Source: v3.7.1 `pkg/flags/*.go`.
 
@@ -17,41 +14,39 @@ use super::literal::{IntegerError, SYNTAX, go_bool, go_count, go_number};
 use super::settings::Config;
 use super::url::Url;
 
-/// The kind of a flag, with the way to its field in [`Config`].
+/// The type of a flag's value, with an accessor for its field in [`Config`].
 pub(super) enum Kind {
     /// `true` or `false`; on the command line the name alone means true.
     Bool(fn(&mut Config) -> &mut bool),
     /// A Go `uint` or `uint64`.
     Count(fn(&mut Config) -> &mut u64),
-    /// A Go `uint32`; its errors carry more words than those of `Count`.
+    /// A Go `uint32`, which has longer error messages.
     Count32(fn(&mut Config) -> &mut u32),
     /// A Go `int` or `int64`.
     Number(fn(&mut Config) -> &mut i64),
-    /// A span of time.
     Span(fn(&mut Config) -> &mut Span),
-    /// Any text.
     Text(fn(&mut Config) -> &mut String),
     /// The path of a file or directory: any bytes.
     Path(fn(&mut Config) -> &mut OsString),
     /// A comma list of unique paths and names; a list in a configuration file.
     Paths(fn(&mut Config) -> &mut BTreeSet<OsString>),
-    /// One of a few texts.
+    /// One of a fixed set of strings.
     Choice(&'static [&'static str], fn(&mut Config) -> &mut String),
-    /// A comma list of a few texts; the value is enforced elsewhere, so none is kept.
+    /// A comma-separated list of choices that is validated but not stored.
     EnforcedChoice(&'static [&'static str]),
-    /// A comma list of unique URLs; the empty text changes nothing.
+    /// Comma-separated unique URLs. An empty string keeps the current value.
     Urls(fn(&mut Config) -> &mut Vec<Url>),
-    /// `*` or a comma list of URLs, kept as texts.
+    /// `*` or comma-separated URLs, stored as strings.
     Origins(fn(&mut Config) -> &mut BTreeSet<String>),
-    /// A comma list of unique texts; one text in a configuration file.
+    /// Comma-separated unique strings; a single string in a configuration file.
     Hosts(fn(&mut Config) -> &mut BTreeSet<String>),
-    /// A comma list of unique texts; a list in a configuration file.
+    /// Comma-separated unique strings; a list in a configuration file.
     Set(fn(&mut Config) -> &mut BTreeSet<String>),
-    /// A comma list of texts in the given order; a list in a configuration file.
+    /// Comma-separated strings in order; a list in a configuration file.
     List(fn(&mut Config) -> &mut Vec<String>),
-    /// Feature gates; repeated texts add up.
+    /// Feature gates; repeated flags accumulate.
     Gates,
-    /// An old flag that is read and forgotten, with or without a value.
+    /// A legacy flag that is ignored, with or without a value.
     Ignored,
 }
 
@@ -64,15 +59,15 @@ impl Kind {
     /// Reads `value` and stores it in `config`, which is unchanged on an error.
     ///
     /// # Errors
-    /// What Go's flag package says about the text, or why the value is not one.
+    /// The value is invalid. The message matches Go's where it has one.
     pub(super) fn set(&self, config: &mut Config, value: &OsStr) -> Result<(), String> {
         let text = match value.to_str() {
             Some(text) => text,
-            // These take the value itself.
+            // Paths use the raw bytes.
             None if matches!(self, Self::Path(_) | Self::Paths(_)) => "",
             None => return Err("not valid UTF-8".to_owned()),
         };
-        // In numbers and words, quotes and blanks that a file of variables left there mean nothing.
+        // Environment files may leave quotes and whitespace around numbers and keywords.
         let word = list::bare(text);
         match self {
             Self::Path(field) => {
@@ -138,7 +133,6 @@ impl Kind {
         Ok(())
     }
 
-    /// Whether two configurations agree in this flag.
     pub(super) fn is_same(&self, one: &mut Config, other: &mut Config) -> bool {
         match self {
             Self::Bool(field) => field(one) == field(other),
@@ -158,18 +152,18 @@ impl Kind {
         }
     }
 
-    /// Reads the default of the flag table, where the empty text means "nothing set".
+    /// Applies a default from the flag table; an empty string means unset.
     pub(super) fn set_default(&self, config: &mut Config, text: &str) {
         if text.is_empty() {
             return;
         }
         self.set(config, text.as_ref())
-            .expect("the defaults of the flag table are readable, a test reads them all");
+            .expect("flag defaults are valid");
     }
 }
 
-/// Refuses a path with stray characters: the member would start with an empty folder of that name. If
-/// the path exists, it is what the operator means.
+/// Otherwise the member would silently start with a new, empty directory. An existing path is always
+/// accepted.
 fn check_path(path: &OsStr) -> Result<(), String> {
     match stray_characters(path) {
         Some(what) if !Path::new(path).exists() => Err(format!("the path has {what}")),
@@ -181,15 +175,15 @@ fn check_path(path: &OsStr) -> Result<(), String> {
 /// `EnvironmentFile=` of systemd keeps comments.
 pub(super) fn stray_characters(value: &OsStr) -> Option<&'static str> {
     match value.as_bytes() {
-        [.., b'\r'] => Some("a carriage return at its end"),
-        [b'"', .., b'"'] | [b'\'', .., b'\''] => Some("quotes around it"),
-        [b' ' | b'\t', ..] | [.., b' ' | b'\t' | b'\n'] => Some("blanks around it"),
-        bytes if bytes.windows(2).any(|pair| pair == b" #") => Some("a comment behind it"),
+        [.., b'\r'] => Some("a trailing carriage return"),
+        [b'"', .., b'"'] | [b'\'', .., b'\''] => Some("surrounding quotes"),
+        [b' ' | b'\t', ..] | [.., b' ' | b'\t' | b'\n'] => Some("leading or trailing whitespace"),
+        bytes if bytes.windows(2).any(|pair| pair == b" #") => Some("a trailing comment"),
         _ => None,
     }
 }
 
-/// Reads a comma list of URLs, sorted and without repeats.
+/// Parses comma-separated URLs, sorted and deduplicated.
 pub(super) fn unique_urls(text: &str) -> Result<Vec<Url>, String> {
     let mut urls = Url::parse_list(text).map_err(|error| error.to_string())?;
     urls.dedup();

@@ -1,20 +1,20 @@
-//! What the binary says it is.
+//! Version information.
 //!
-//! Tools take the first line of `etcd --version` for the release, so it names the release of etcd
-//! whose behaviour this is; Kvorum's own version stands on a line of its own.
+//! Tools parse the first line of `etcd --version`, so it shows the etcd release that Kvorum is compatible
+//! with. Kvorum's version has its own line.
 
-/// The release of etcd whose behaviour this server has.
+/// The etcd release that this server is compatible with.
 pub const ETCD: &str = "3.7.1";
 /// Major and minor number of [`ETCD`], the version of a cluster of such members.
 pub const ETCD_MINOR: &str = "3.7";
 /// The version of this software.
 pub const KVORUM: &str = env!("CARGO_PKG_VERSION");
-/// The commit this binary was built from, when the build said so.
+/// The commit that this binary was built from, if known.
 pub const GIT_SHA: &str = match option_env!("KVORUM_GIT_SHA") {
     Some(sha) => sha,
     None => "not provided",
 };
-/// What stands where etcd names its Go release.
+/// Shown in place of etcd's Go version.
 pub const GO: &str = concat!("none (Rust ", env!("CARGO_PKG_RUST_VERSION"), ")");
 
 /// The text of `--version`.

@@ -1,9 +1,8 @@
-//! The text of a configuration file as a tree.
+//! Parses a configuration file into a tree.
 //!
-//! etcd reads YAML 1.1, in the dialect of its library: `yes` and `on` are booleans, `10_000`,
-//! `0x10`, `017` and `1e5` are numbers, `<<` merges maps, and of a key that stands twice the last one
-//! counts. Whether a plain scalar is a number depends on the setting: the tree keeps its text, and
-//! [`Node::value`] reads it. So a token `1.10` stays `1.10`.
+//! etcd uses a YAML 1.1 dialect: `yes` and `on` are booleans; `10_000`, `0x10`, `017` and `1e5` are numbers;
+//! `<<` merges maps; and the last duplicate key wins. Scalars keep their source text until a setting
+//! interprets them with [`Node::value`], so a token such as `1.10` is preserved.
 //!
 //! Source: sigs.k8s.io/yaml v1.6.0 `yaml.go` (`Unmarshal`), go.yaml.in/yaml/v2 v2.4.2 `resolve.go`
 //! (`resolve`), `decode.go` (`merge`), `readerc.go` (`yaml_parser_determine_encoding`).
@@ -15,10 +14,9 @@ use saphyr_parser::{Event, Parser, ScalarStyle, Tag};
 
 use super::literal::{go_count, go_number};
 
-/// Maps and lists inside each other; etcd's own settings need three.
+/// Maximum nesting depth; etcd's settings need three levels.
 const DEPTH_MAX: usize = 64;
 
-/// Why a text is no configuration.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum YamlError {
     #[error("yaml: line {line}: {reason}")]
@@ -39,11 +37,10 @@ fn syntax(line: usize, reason: impl Into<String>) -> YamlError {
 /// A YAML value and its children.
 #[derive(Debug)]
 pub(super) enum Node {
-    /// A text, a number, a boolean or nothing.
+    /// A string, number, boolean or null.
     Scalar(Scalar),
-    /// A list.
     List(Vec<Rc<Node>>),
-    /// A map; each key stands in it once.
+    /// Keys are unique.
     Map(Vec<Entry>),
 }
 
@@ -51,11 +48,10 @@ pub(super) enum Node {
 #[derive(Debug)]
 pub(super) struct Scalar {
     text: String,
-    /// Without quotes or a tag that make it a text.
+    /// False if quotes or a tag force the scalar to be a string.
     is_plain: bool,
 }
 
-/// A key of a map with its value.
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub(super) key: String,
@@ -64,7 +60,7 @@ pub(super) struct Entry {
     pub(super) value: Rc<Node>,
 }
 
-/// What a scalar is when nobody asked for a text.
+/// A scalar with its inferred type.
 #[derive(Debug, PartialEq)]
 pub(super) enum Value<'a> {
     Null,
@@ -76,7 +72,7 @@ pub(super) enum Value<'a> {
 }
 
 impl Node {
-    /// What a scalar is; `None` for a list or a map.
+    /// Returns `None` for a list or map.
     pub(super) fn value(&self) -> Option<Value<'_>> {
         match self {
             Self::Scalar(scalar) => Some(scalar.value()),
@@ -84,7 +80,7 @@ impl Node {
         }
     }
 
-    /// What a scalar is for a setting that takes no text: quotes around it cannot mean anything there.
+    /// Ignores quotes, for settings that cannot be strings.
     pub(super) fn unquoted_value(&self) -> Option<Value<'_>> {
         match self {
             Self::Scalar(scalar) => Some(Scalar::plain_value(scalar.text.trim())),
@@ -92,7 +88,7 @@ impl Node {
         }
     }
 
-    /// The text of a scalar as it was written; `None` for a list, a map, or nothing.
+    /// The source text of a scalar; `None` for a list, a map or null.
     pub(super) fn text(&self) -> Option<&str> {
         match self {
             Self::Scalar(scalar) => Some(&*scalar.text),
@@ -101,7 +97,6 @@ impl Node {
         .filter(|_| !self.is_null())
     }
 
-    /// Whether nothing stands here.
     pub(super) fn is_null(&self) -> bool {
         self.value() == Some(Value::Null)
     }
@@ -139,7 +134,7 @@ impl Scalar {
     }
 }
 
-/// Reads a whole number in any of the forms of YAML 1.1 that etcd's library knows.
+/// Accepts every integer syntax of etcd's YAML library.
 fn integer(text: &str) -> Option<i128> {
     let is_number = |first: char| first.is_ascii_digit() || matches!(first, '+' | '-' | '.');
     if !text.starts_with(is_number) {
@@ -158,11 +153,11 @@ fn integer(text: &str) -> Option<i128> {
     {
         return None;
     }
-    // A float is printed without an exponent, and a whole one without a point.
+    // Rust formats integral floats without an exponent or decimal point, so only those parse again.
     plain.parse::<f64>().ok()?.to_string().parse().ok()
 }
 
-/// Reads the text of a file. `None` stands for a file without any setting.
+/// Returns `None` if the file is empty or null.
 pub(super) fn read(bytes: &[u8]) -> Result<Option<Rc<Node>>, YamlError> {
     let text = decode(bytes)?;
     let mut tree = Tree::default();
@@ -190,19 +185,19 @@ fn odd_blank(text: &str, line: usize) -> String {
     })
 }
 
-/// The text of a file in UTF-8 or, as some editors of Windows write it, UTF-16.
+/// Some Windows editors save files as UTF-16.
 fn decode(bytes: &[u8]) -> Result<String, YamlError> {
     let text = match bytes {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
-        // Without a mark: a configuration begins with a character of ASCII.
+        // Without a byte order mark, rely on the first character being ASCII.
         [1..=0x7f, 0, ..] => utf16(bytes, u16::from_le_bytes)?,
         [0, 1..=0x7f, ..] => utf16(bytes, u16::from_be_bytes)?,
         [0xef, 0xbb, 0xbf, rest @ ..] | rest => std::str::from_utf8(rest)
             .map_err(|error| not_text(rest, error.valid_up_to()))?
             .to_owned(),
     };
-    // The parser would take a zero byte for the end of the file.
+    // The parser would treat a NUL byte as the end of the file.
     let is_control = |c: char| c.is_ascii_control() && !matches!(c, '\t' | '\n' | '\r');
     match text.find(is_control) {
         Some(at) => {
@@ -232,12 +227,11 @@ fn not_text(bytes: &[u8], at: usize) -> YamlError {
     }
 }
 
-/// The tree while it grows.
 #[derive(Default)]
 struct Tree {
-    /// The node of the one document that holds something.
+    /// The root of the only non-empty document.
     root: Option<Rc<Node>>,
-    /// Where the present document begins.
+    /// First line of the current document.
     document_line: usize,
     /// Lists and maps that are not closed yet, from the outside in.
     open: Vec<Open>,
@@ -286,7 +280,7 @@ impl Tree {
 
     fn begin(&mut self, anchor: usize, node: Node, line: usize) -> Result<(), YamlError> {
         if self.open.len() == DEPTH_MAX {
-            return Err(syntax(line, format!("more than {DEPTH_MAX} levels")));
+            return Err(syntax(line, format!("nested deeper than {DEPTH_MAX} levels")));
         }
         self.open.push(Open {
             anchor,
@@ -296,7 +290,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Puts a finished node where it belongs.
+    /// Attaches a complete node to its parent.
     fn add(
         &mut self,
         node: Rc<Node>,
@@ -331,7 +325,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Takes the node of a document. Files that were put together may have empty ones.
+    /// Empty documents, which concatenated files often have, are skipped.
     fn finish(&mut self, node: Rc<Node>) -> Result<(), YamlError> {
         if node.is_null() {
             return Ok(());
@@ -360,7 +354,7 @@ fn scalar(
             other => {
                 return Err(syntax(
                     line,
-                    format!("cannot read a value of the type !!{other}"),
+                    format!("unsupported tag !!{other}"),
                 ));
             }
         },
@@ -368,7 +362,6 @@ fn scalar(
     Ok(Scalar { text, is_plain })
 }
 
-/// Puts an entry into a map, in the place of an older one with the same key.
 fn insert(entries: &mut Vec<Entry>, entry: Entry) {
     match entries.iter_mut().find(|other| other.key == entry.key) {
         Some(other) => *other = entry,
@@ -376,8 +369,7 @@ fn insert(entries: &mut Vec<Entry>, entry: Entry) {
     }
 }
 
-/// Adds what stands behind `<<`: the entries of a map, or those of several, where the first counts
-/// most.
+/// Merges the map or maps after `<<`. Earlier maps take precedence.
 fn merge(entries: &mut Vec<Entry>, node: &Node, line: usize) -> Result<(), YamlError> {
     let no_map = || {
         syntax(

@@ -1,4 +1,4 @@
-//! Configuration files: which forms are read, and which end the start.
+//! Tests of configuration files.
 
 use std::ffi::OsStr;
 
@@ -8,13 +8,12 @@ use crate::{Exit, Parsed, STATUS_FAILED};
 use tempfile::TempDir;
 
 fn parse_file(bytes: impl AsRef<[u8]>) -> Result<Parsed, Exit> {
-    let scratch = TempDir::new().expect("a temporary folder");
+    let scratch = TempDir::new().expect("create temporary directory");
     let path = scratch.path().join("etcd.yaml").display().to_string();
-    std::fs::write(&path, bytes).expect("a configuration file");
+    std::fs::write(&path, bytes).expect("write configuration file");
     parse(&["--config-file", &path], &[])
 }
 
-/// Parses a configuration file that is right.
 fn config_of_file(text: impl AsRef<[u8]>) -> Config {
     let parsed = parse_file(text.as_ref());
     let shown = String::from_utf8_lossy(text.as_ref());
@@ -24,19 +23,19 @@ fn config_of_file(text: impl AsRef<[u8]>) -> Config {
 }
 
 fn check_refused(bytes: impl AsRef<[u8]>, error: &str) {
-    let exit = parse_file(bytes.as_ref()).expect_err("a file that is refused");
+    let exit = parse_file(bytes.as_ref()).expect_err("the file should be rejected");
     let shown = String::from_utf8_lossy(bytes.as_ref());
     assert_eq!(refusal(&exit), error, "{shown}");
 }
 
 #[test]
 fn a_file_wins_completely() {
-    let scratch = TempDir::new().expect("a temporary folder");
+    let scratch = TempDir::new().expect("create temporary directory");
     let path = scratch.path().join("etcd.yaml").display().to_string();
-    std::fs::write(&path, "name: filed\n").expect("a configuration file");
+    std::fs::write(&path, "name: filed\n").expect("write configuration file");
     let arguments = ["--name=flagged", "--max-txn-ops=7", "--config-file", &path];
     let variables = [("ETCD_NAME", "variable"), ("ETCD_MAX_WALS", "many")];
-    let parsed = parse(&arguments, &variables).expect("a configuration");
+    let parsed = parse(&arguments, &variables).expect("valid configuration");
     assert_eq!(parsed.config.name, "filed");
     assert_eq!(parsed.config.max_txn_ops, 128);
     assert!(parsed.early.is_empty());
@@ -45,7 +44,7 @@ fn a_file_wins_completely() {
             .message()
             .starts_with("loaded server configuration, other")
     );
-    let by_variable = parse(&[], &[("ETCD_CONFIG_FILE", &path)]).expect("a configuration");
+    let by_variable = parse(&[], &[("ETCD_CONFIG_FILE", &path)]).expect("valid configuration");
     assert_eq!(by_variable.config.name, "filed");
 }
 
@@ -83,7 +82,7 @@ fn case_does_not_count_in_keys() {
         "Data-Dir: /a\nNAME: b\nPeer-Transport-Security: {Allowed-CN: [c], ALLOWED-cn: [d]}\n",
     );
     assert_eq!((&*config.data_dir, &*config.name), (OsStr::new("/a"), "b"));
-    // Capitals sort first, and the last key counts.
+    // Uppercase sorts first, and the last key wins.
     assert_eq!(config.peer_tls.allowed_cns, ["c"]);
     assert_eq!(config_of_file("name: a\nName: b").name, "a");
 }
@@ -94,7 +93,7 @@ fn unknown_keys_are_refused_with_the_one_that_was_meant() {
         let error = format!("configuration file: line {line}: unknown key {key:?}{hint}");
         check_refused(text, &error);
     };
-    for (key, meant) in [
+    for (key, suggestion) in [
         ("data_dir", "data-dir"),
         ("dataDir", "data-dir"),
         ("data-directory", "data-dir"),
@@ -104,7 +103,7 @@ fn unknown_keys_are_refused_with_the_one_that_was_meant() {
         ("reuse-port", "socket-options.reuse-port"),
         ("discovery-token", "discovery-config.token"),
     ] {
-        let hint = format!("; did you mean {meant:?}?");
+        let hint = format!("; did you mean {suggestion:?}?");
         check(&format!("name: a\n{key}: x\n"), 2, key, &hint);
     }
     check(
@@ -149,11 +148,11 @@ fn keys_that_set_nothing_may_stand_in_a_file() {
          certificates: &certificates {cert-file: c, key-file: k}\n\
          peer-transport-security: *certificates\n",
     );
-    let parsed = parsed.expect("a configuration");
+    let parsed = parsed.expect("valid configuration");
     let ignored = parsed
         .notices
         .iter()
-        .filter(|line| line.message() == "setting of an older release is ignored");
+        .filter(|line| line.message() == "ignoring a setting that was removed from etcd");
     let keys = ignored.filter_map(|line| line.value("key")?.as_str());
     assert_eq!(
         keys.collect::<Vec<_>>(),
@@ -240,12 +239,12 @@ fn booleans_and_numbers_have_the_forms_of_yaml_1_1() {
     ] {
         let exit = parse_file(format!("snapshot-count: {text}")).expect_err(text);
         let error = refusal(&exit);
-        let start = "configuration file: key \"snapshot-count\": expected a whole number not below";
+        let start = "configuration file: key \"snapshot-count\": expected a non-negative integer";
         assert!(error.starts_with(start), "{error}");
     }
     check_refused(
         "pre-vote: 'maybe'",
-        "configuration file: key \"pre-vote\": expected a boolean, found the text \"maybe\"",
+        "configuration file: key \"pre-vote\": expected a boolean, found the string \"maybe\"",
     );
 }
 
@@ -326,12 +325,12 @@ fn files_that_hold_no_settings_are_refused() {
         check_refused(text, empty);
     }
     for text in ["[]", "- name: a", "name", "42"] {
-        check_refused(text, "the configuration file holds no map of keys");
+        check_refused(text, "the configuration file is not a YAML or JSON map");
     }
     check_refused(
         "ETCD_NAME=a\nETCD_DATA_DIR=/b\n",
-        "the configuration file holds no map of keys; it looks like a file of variables, which is \
-         what EnvironmentFile= of systemd or --env-file of docker reads",
+        "the configuration file is not a YAML or JSON map; it looks like an environment file; load it \
+         with systemd's EnvironmentFile= or Docker's --env-file",
     );
 }
 
@@ -350,14 +349,14 @@ fn damaged_files_are_refused_with_the_line() {
         "error converting YAML to JSON: yaml: line 3: simple key expect ':'; line 2 has the \
          invisible character U+00A0",
     );
-    let exit = parse_file("name: a\nwal-dir: [b\n").expect_err("a list without its end");
+    let exit = parse_file("name: a\nwal-dir: [b\n").expect_err("unterminated list");
     let error = refusal(&exit);
     assert!(
         error.starts_with("error converting YAML to JSON: yaml: line "),
         "{error}"
     );
     for level in ["[", "- "] {
-        let exit = parse_file(level.repeat(100_000)).expect_err("many levels");
+        let exit = parse_file(level.repeat(100_000)).expect_err("nesting is too deep");
         assert!(refusal(&exit).contains("yaml: line 1: "), "{exit:?}");
     }
 }
@@ -367,11 +366,11 @@ fn wrong_files_are_refused_with_the_key() {
     check_refused(
         "grpc-keepalive-timeout: 10m",
         "configuration file: key \"grpc-keepalive-timeout\": expected a number of nanoseconds, \
-         found the text \"10m\"",
+         found the string \"10m\"",
     );
     check_refused(
         "log-outputs: stderr",
-        "configuration file: key \"log-outputs\": expected a list of texts, found the text \
+        "configuration file: key \"log-outputs\": expected a list of strings, found the string \
          \"stderr\"",
     );
     check_refused(
