@@ -1,9 +1,8 @@
-//! Errors as texts for the log.
+//! Formats error chains for the log.
 
 use std::error::Error;
 
-/// The text of an error with those of its causes. Many errors tell their cause themselves; it is not
-/// repeated.
+/// Formats an error followed by its sources, skipping any that the message already includes.
 pub fn with_causes(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut next = error.source();

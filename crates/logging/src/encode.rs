@@ -1,14 +1,12 @@
-//! How a line looks: JSON as etcd's logger writes it, or text for people.
+//! Encodes log lines in etcd's JSON or console format.
 //!
-//! A JSON line is one object with `level`, `ts`, `caller` and `msg` first and the fields behind
-//! them in the order they were added:
+//! A JSON line starts with `level`, `ts`, `caller` and `msg`, followed by the fields in insertion order:
 //!
 //! ```text
 //! {"level":"info","ts":"2026-01-02T03:04:05.678901Z","caller":"server/main.rs:7","msg":"ready","port":2379}
 //! ```
 //!
-//! Times are UTC. etcd prints the local time with its offset, which is the same text where the
-//! machine's zone is UTC.
+//! Timestamps are UTC, whereas etcd uses local time with an offset.
 //!
 //! Source: v3.7.1 `client/pkg/logutil/zap.go` (`DefaultZapLoggerConfig`).
 
@@ -19,7 +17,6 @@ use serde_json::Value;
 
 use super::line::{Level, Line};
 
-/// How lines are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Format {
     /// One JSON object per line.
@@ -38,7 +35,7 @@ impl Format {
         }
     }
 
-    /// The bytes of a line, with the line end.
+    /// The result ends with a newline.
     pub(super) fn encode(self, line: &Line, now: SystemTime) -> String {
         let time = timestamp(now);
         match self {
@@ -86,7 +83,7 @@ fn json(line: &Line, time: &str) -> String {
 
 fn console(line: &Line, time: &str) -> String {
     let mut out = format!("{time}\t{}\t{}\t", line.level.name(), line.caller);
-    // A message of several lines would break the rule of one line per event.
+    // Keep each event on one line.
     out.push_str(&line.message.replace(['\n', '\r'], " "));
     if !line.fields.is_empty() {
         out.push_str("\t{");
@@ -113,7 +110,6 @@ fn push_text(out: &mut String, text: &str) {
     let _ = write!(out, "{}", Value::from(text));
 }
 
-/// Seconds in a day.
 const DAY_SECONDS: u64 = 24 * 60 * 60;
 
 /// A time as `2006-01-02T15:04:05.000000Z`.
@@ -121,29 +117,29 @@ pub(super) fn timestamp(time: SystemTime) -> String {
     let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     let seconds = since_epoch.as_secs();
     let (year, month, day) = civil_date(seconds / DAY_SECONDS);
-    let of_day = seconds % DAY_SECONDS;
+    let second_of_day = seconds % DAY_SECONDS;
     format!(
         "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}.{:06}Z",
-        of_day / 3600,
-        of_day / 60 % 60,
-        of_day % 60,
+        second_of_day / 3600,
+        second_of_day / 60 % 60,
+        second_of_day % 60,
         since_epoch.subsec_micros()
     )
 }
 
 /// Year, month and day of a number of days since 1970-01-01.
 ///
-/// The calendar repeats every 400 years; a year is taken to begin in March, so that the leap day
-/// is its last day and the lengths of the months before it follow one formula.
+/// The calendar repeats every 400 years. Counting years from March puts the leap day last, so one formula
+/// gives all month lengths.
 fn civil_date(days: u64) -> (u64, u64, u64) {
     const DAYS_PER_ERA: u64 = 146_097;
     const DAYS_FROM_YEAR_ZERO: u64 = 719_468;
     let days = days + DAYS_FROM_YEAR_ZERO;
-    let (era, of_era) = (days / DAYS_PER_ERA, days % DAYS_PER_ERA);
-    let year_of_era = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * month_from_march + 2) / 5 + 1;
+    let (era, day_of_era) = (days / DAYS_PER_ERA, days % DAYS_PER_ERA);
+    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
+    let month_from_march = (5 * day_of_year + 2) / 153;
+    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
     let month = if month_from_march < 10 {
         month_from_march + 3
     } else {

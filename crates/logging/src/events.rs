@@ -1,8 +1,7 @@
-//! The bridge from `tracing`: every event of the core and of the libraries becomes a line.
+//! Converts `tracing` events into log lines.
 //!
-//! Names of fields are turned from `local_member_id` into `local-member-id`, which is how etcd
-//! writes them. Events of other people's crates are taken from the level `warn` on, so that the
-//! level `debug` shows what the member does and not each frame of a connection.
+//! Field names get etcd's hyphens: `local_member_id` becomes `local-member-id`. Third-party crates are logged
+//! only at `warn` and above, to keep `debug` output readable.
 
 use std::fmt;
 
@@ -14,10 +13,9 @@ use tracing_subscriber::layer::{Context, Layer};
 
 use super::line::{Level, Line, short_place};
 
-/// Targets that are this project's own.
+/// Target prefixes of our own crates.
 const OWN_TARGETS: [&str; 2] = ["kvorum", "etcd"];
 
-/// Turns events into lines of the process's log.
 #[derive(Debug)]
 pub(super) struct Events {
     pub(super) lowest: Level,
@@ -55,9 +53,9 @@ impl<S: Subscriber> Layer<S> for Events {
         let Some(level) = level_of(metadata) else {
             return;
         };
-        let place = short_place(metadata.file().unwrap_or(""), metadata.line().unwrap_or(0));
+        let caller = short_place(metadata.file().unwrap_or(""), metadata.line().unwrap_or(0));
         let mut fields = Fields {
-            line: Line::at(level, place, ""),
+            line: Line::at(level, caller, ""),
         };
         event.record(&mut fields);
         fields.line.write();
@@ -75,7 +73,6 @@ fn level_of(metadata: &Metadata<'_>) -> Option<Level> {
     }
 }
 
-/// Collects the fields of an event.
 struct Fields {
     line: Line,
 }

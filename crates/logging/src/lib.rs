@@ -1,10 +1,9 @@
-//! The log: lines in the shape of etcd's logger.
+//! Logging in etcd's format.
 //!
-//! Two ways lead in. The core and everything that runs emit `tracing` events; start-up code that
-//! reports lists or many fields writes a [`Line`]. Both end in the process's one logger, which
-//! encodes a line and queues it for its outputs. Each output is written by a thread of its own, so that
-//! one that hangs delays nobody. Before [`init`] lines go to standard error as JSON from the level
-//! `info` on, so nothing is lost and nothing that is not JSON appears there.
+//! Most code emits `tracing` events; startup code that logs lists or many fields builds a [`Line`]. The
+//! global logger encodes each line and queues it for its outputs. Each output has its own thread, so a
+//! blocked output delays nothing else. Before [`init`], lines at `info` and above go to standard error as
+//! JSON.
 //!
 //! Unlike etcd's logger, this one does not drop lines that repeat within a second.
 //!
@@ -41,7 +40,7 @@ use output::Output;
 use rotation::Policy;
 use writer::Writer;
 
-/// The status of a process that ended in a panic, as in Go.
+/// Exit status after a panic, as in Go.
 const PANIC_STATUS: i32 = 2;
 
 /// The logger of the process; empty until [`init`].
@@ -57,10 +56,10 @@ static EARLY: LazyLock<Logger> = LazyLock::new(|| Logger {
 /// Why the log could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// `--log-level` is none of the levels.
+    /// `--log-level` is invalid.
     #[error("unrecognized level: {0:?}")]
     Level(String),
-    /// `--log-format` is none of the formats.
+    /// `--log-format` is invalid.
     #[error("unknown log format: {0}, supported values json, console")]
     Format(String),
     /// `--log-rotation-config-json` is invalid.
@@ -71,21 +70,21 @@ pub enum LogError {
     File {
         /// The file.
         path: OsString,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
     /// There is no journal on this machine.
     #[error("failed to connect to the journal: {0}")]
     Journal(io::Error),
-    /// The log was set up before.
-    #[error("the log is set up already")]
+    /// Logging is already initialized.
+    #[error("logging is already initialized")]
     Twice,
 }
 
 /// Checks a value of `--log-level`.
 ///
 /// # Errors
-/// It is none of the levels.
+/// The level is unknown.
 pub fn check_level(text: &str) -> Result<Level, LogError> {
     Level::parse(text).ok_or_else(|| LogError::Level(text.to_owned()))
 }
@@ -93,7 +92,7 @@ pub fn check_level(text: &str) -> Result<Level, LogError> {
 /// Checks a value of `--log-format`.
 ///
 /// # Errors
-/// It is none of the formats.
+/// The format is unknown.
 pub fn check_format(text: &str) -> Result<(), LogError> {
     Format::parse(text)
         .map(|_| ())
@@ -114,16 +113,16 @@ pub fn check_rotation(json: &str) -> Result<(), LogError> {
 /// The settings are wrong, an output cannot be opened, or the log was set up before.
 pub fn init(settings: &LogSettings) -> Result<(), LogError> {
     let logger = Logger::open(settings)?;
-    let lowest = logger.lowest;
+    let min_level = logger.lowest;
     LOGGER.set(logger).map_err(|_| LogError::Twice)?;
-    let subscriber = tracing_subscriber::registry().with(Events { lowest });
+    let subscriber = tracing_subscriber::registry().with(Events { lowest: min_level });
     tracing::subscriber::set_global_default(subscriber).map_err(|_| LogError::Twice)?;
     take_over_panics();
     Ok(())
 }
 
-/// Makes a panic a line of the log and the end of the process, with status 2. [`init`] does it
-/// too; a program calls it first of all, so that a panic before [`init`] is a line as well.
+/// Makes any panic log a line and exit with status 2. [`init`] calls this too; call it first in `main` to
+/// cover earlier panics.
 pub fn take_over_panics() {
     std::panic::set_hook(Box::new(end_with_panic));
 }
@@ -135,20 +134,19 @@ impl Line {
             Some(logger) => logger.write(self),
             None => {
                 EARLY.write(self);
-                // A command line that cannot be used ends the process right behind its line.
+                // The process may exit right after an early line.
                 EARLY.flush();
             }
         }
     }
 }
 
-/// Waits until the outputs have accepted all lines, for a bounded time. To be called before the process ends; lines of the
-/// levels `panic` and `fatal` do it themselves.
+/// Waits a bounded time until all queued lines are written. Call this before exiting; `panic` and `fatal`
+/// lines flush automatically.
 pub fn flush() {
     LOGGER.get().unwrap_or(&EARLY).flush();
 }
 
-/// A logger: what is written, how, and where to.
 #[derive(Debug)]
 struct Logger {
     lowest: Level,
@@ -158,7 +156,7 @@ struct Logger {
 
 impl Logger {
     fn open(settings: &LogSettings) -> Result<Self, LogError> {
-        let lowest = check_level(&settings.level)?;
+        let min_level = check_level(&settings.level)?;
         let format = Format::parse(&settings.format)
             .ok_or_else(|| LogError::Format(settings.format.clone()))?;
         let rotation = settings
@@ -166,7 +164,7 @@ impl Logger {
             .then(|| Policy::parse(&settings.rotation_json));
         let rotation = rotation.transpose().map_err(LogError::Rotation)?;
         Ok(Self {
-            lowest,
+            lowest: min_level,
             format,
             outputs: open_outputs(&settings.outputs, rotation)?,
         })
@@ -193,8 +191,7 @@ impl Logger {
     }
 }
 
-/// Opens the outputs of `--log-outputs`. `/dev/null` among them discards everything, and two
-/// names of standard error are one output.
+/// Opens `--log-outputs`. `/dev/null` disables all outputs; `default` and `stderr` are the same output.
 fn open_outputs(
     names: &BTreeSet<OsString>,
     rotation: Option<Policy>,
@@ -227,27 +224,26 @@ fn open_outputs(
     Ok(outputs)
 }
 
-/// The present as log lines write it.
+/// The current time in the log's format.
 pub fn timestamp() -> String {
     encode::timestamp(SystemTime::now())
 }
 
-/// A panic is a broken invariant: it is logged with its place and stack, and the process ends at
-/// once, before another thread can act on what the panicking one left behind.
+/// Exits immediately, before another thread can act on inconsistent state.
 fn end_with_panic(info: &PanicHookInfo<'_>) {
     static PANICKED: AtomicBool = AtomicBool::new(false);
     if PANICKED.swap(true, Ordering::SeqCst) {
-        // A second panic, perhaps of the logger itself: the first one is the story.
+        // Report only the first panic; this one may come from the logger itself.
         return;
     }
     let message = info
         .payload_as_str()
         .unwrap_or("panic without a message")
         .to_owned();
-    let place = info.location().map_or_else(String::new, |place| {
-        line::short_place(place.file(), place.line())
+    let location = info.location().map_or_else(String::new, |location| {
+        line::short_place(location.file(), location.line())
     });
-    Line::at(Level::Panic, place, message)
+    Line::at(Level::Panic, location, message)
         .text("thread", std::thread::current().name().unwrap_or("unnamed"))
         .text("stacktrace", std::backtrace::Backtrace::force_capture())
         .write();

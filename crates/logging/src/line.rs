@@ -1,23 +1,20 @@
-//! One line of the log before it is written: level, place in the source, message, fields.
+//! A log line before it is encoded.
 
 use std::borrow::Cow;
 use std::panic::Location;
 
 use serde_json::Value;
 
-/// How serious a line is. The order is that of seriousness.
-///
-/// The two highest are written by a panic and by a start that fails; nothing is allowed to hide
-/// behind a log level, so code that goes on running uses the lower four.
+/// Log levels in increasing severity. The two highest are used only when the process exits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// For people who look for a fault.
+    /// Details for troubleshooting.
     Debug,
-    /// What an operator wants to read afterwards.
+    /// Normal events of interest to operators.
     Info,
-    /// Something is odd, and the member goes on.
+    /// Something unexpected; the member keeps running.
     Warn,
-    /// Something failed, and the member goes on.
+    /// An operation failed; the member keeps running.
     Error,
     /// A broken invariant; the process ends.
     Panic,
@@ -26,7 +23,7 @@ pub enum Level {
 }
 
 impl Level {
-    /// The level as a line writes it.
+    /// The name used in log lines.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -39,7 +36,7 @@ impl Level {
         }
     }
 
-    /// Reads a value of `--log-level`: the names in lower or upper case; empty means `info`.
+    /// Parses `--log-level`, ignoring case. Empty means `info`.
     ///
     /// Source: go.uber.org/zap `zapcore/level.go` (`Level.unmarshalText`), which also knows
     /// `dpanic`; a level between `error` and `panic` that this server never writes.
@@ -67,26 +64,26 @@ pub struct Line {
 }
 
 impl Line {
-    /// A line that names its caller as the place in the source.
+    /// Creates a line with the caller's source location.
     #[track_caller]
     pub fn new(level: Level, message: impl Into<Cow<'static, str>>) -> Self {
-        let place = Location::caller();
-        Self::at(level, short_place(place.file(), place.line()), message)
+        let location = Location::caller();
+        Self::at(level, short_place(location.file(), location.line()), message)
     }
 
-    /// A line of the level `info`.
+    /// Creates an `info` line.
     #[track_caller]
     pub fn info(message: impl Into<Cow<'static, str>>) -> Self {
         Self::new(Level::Info, message)
     }
 
-    /// A line of the level `warn`.
+    /// Creates a `warn` line.
     #[track_caller]
     pub fn warn(message: impl Into<Cow<'static, str>>) -> Self {
         Self::new(Level::Warn, message)
     }
 
-    /// A line of the level `fatal`; ending the process is left to the caller.
+    /// Creates a `fatal` line. The caller must exit the process.
     #[track_caller]
     pub fn fatal(message: impl Into<Cow<'static, str>>) -> Self {
         Self::new(Level::Fatal, message)
@@ -108,13 +105,13 @@ impl Line {
         self
     }
 
-    /// Adds a field that is printed as text.
+    /// Adds a string field, formatted with `Display`.
     #[must_use]
     pub fn text(self, name: impl Into<Cow<'static, str>>, value: impl std::fmt::Display) -> Self {
         self.field(name, value.to_string())
     }
 
-    /// Adds a field of a list of texts.
+    /// Adds a field that holds a list of strings.
     #[must_use]
     pub fn texts<T: ToString>(
         self,
@@ -128,7 +125,7 @@ impl Line {
         self.field(name, values)
     }
 
-    /// How serious the line is.
+    /// The severity.
     #[must_use]
     pub fn level(&self) -> Level {
         self.level
@@ -150,18 +147,18 @@ impl Line {
     }
 }
 
-/// The place of a line in the source, as `server/runtime.rs:123`: for our own code the crate's
-/// folder and the path inside `src`, for other code the last two parts of the path.
+/// Formats a location like `server/runtime.rs:123`: the crate and the path below `src` for our code,
+/// otherwise the last two path components.
 pub(super) fn short_place(file: &str, line: u32) -> String {
-    if let Some((folder, rest)) = file.rsplit_once("/src/") {
-        let name = folder.rsplit_once('/').map_or(folder, |(_, name)| name);
+    if let Some((directory, rest)) = file.rsplit_once("/src/") {
+        let name = directory.rsplit_once('/').map_or(directory, |(_, name)| name);
         if file.starts_with("crates/") || file.contains("/crates/") {
             return format!("{name}/{rest}:{line}");
         }
     }
     let mut parts = file.rsplitn(3, '/');
     match (parts.next(), parts.next()) {
-        (Some(name), Some(folder)) => format!("{folder}/{name}:{line}"),
+        (Some(name), Some(directory)) => format!("{directory}/{name}:{line}"),
         _ => format!("{file}:{line}"),
     }
 }
@@ -172,7 +169,7 @@ mod tests {
 
     #[test]
     fn a_place_is_short_and_tells_the_crate() {
-        let check = |file: &str, place: &str| assert_eq!(short_place(file, 7), place);
+        let check = |file: &str, expected: &str| assert_eq!(short_place(file, 7), expected);
         check("crates/runtime/src/peer/mod.rs", "runtime/peer/mod.rs:7");
         check("/build/crates/server/src/main.rs", "server/main.rs:7");
         check(

@@ -1,8 +1,7 @@
-//! Where lines go: standard error, standard output, files, the journal.
+//! Log outputs: standard error, standard output, files and the systemd journal.
 //!
-//! Each line is one write. Files are opened for appending, so that several processes and a log
-//! rotation that copies and truncates do not tear lines. A line that cannot be written is lost:
-//! a full log disk must not stop a member.
+//! Each line is a single append, so other writers and copy-and-truncate rotation cannot split it. Lines that
+//! cannot be written are dropped: a full log disk must not stop the member.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -17,17 +16,13 @@ use super::encode::Entry;
 use super::line::Level;
 use super::rotation::{Policy, Rotation};
 
-/// Where the journal listens.
 const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
 
-/// One place that lines are written to. Writing blocks as long as the other side accepts nothing.
+/// A destination for log lines. Writes may block indefinitely.
 #[derive(Debug)]
 pub(super) enum Output {
-    /// Standard error.
     Stderr,
-    /// Standard output.
     Stdout,
-    /// A file.
     File(LogFile),
     /// The journal of systemd.
     Journal(UnixDatagram),
@@ -43,7 +38,7 @@ pub(super) struct LogFile {
 }
 
 impl Output {
-    /// Opens a log file for appending; it is made when it is missing.
+    /// Opens or creates a file for appending.
     pub(super) fn file(path: impl AsRef<Path>) -> io::Result<Self> {
         let file = OpenOptions::new().append(true).create(true).open(path)?;
         Ok(Self::File(LogFile::new(file)))
@@ -61,7 +56,6 @@ impl Output {
         }))
     }
 
-    /// Connects to the journal.
     pub(super) fn journal() -> io::Result<Self> {
         let socket = UnixDatagram::unbound()?;
         socket.connect(JOURNAL_SOCKET)?;
@@ -71,10 +65,10 @@ impl Output {
     /// Writes one line.
     ///
     /// # Errors
-    /// The output has not accepted the line, or only a part of it.
+    /// The line was not written, or only partially.
     pub(super) fn write(&mut self, entry: &Entry) -> io::Result<()> {
         match self {
-            // Not through the handles of the standard library: their locks would be held while this blocks.
+            // Bypass the standard library's handles, whose locks would be held while this blocks.
             Self::Stderr => write_all(io::stderr().as_fd(), &mut entry.text.as_bytes()),
             Self::Stdout => write_all(io::stdout().as_fd(), &mut entry.text.as_bytes()),
             Self::File(file) => file.write(&entry.text),
@@ -107,8 +101,8 @@ impl LogFile {
     }
 }
 
-/// Writes to a file, pipe, terminal or socket, which another process that shares it may have set to non-blocking.
-/// `bytes` is what remains.
+/// Also handles a descriptor that another process has made non-blocking. On error, `bytes` is the unwritten
+/// rest.
 fn write_all(output: BorrowedFd<'_>, bytes: &mut &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
         match rustix::io::write(output, bytes) {
@@ -126,8 +120,8 @@ fn write_all(output: BorrowedFd<'_>, bytes: &mut &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// An entry in the journal's own protocol: one `NAME=value` per line. The value of `MESSAGE` is
-/// written with its length in front, so that it may hold anything.
+/// Uses the journal's native protocol: one `NAME=value` per line, with `MESSAGE` length-prefixed so that it
+/// can contain newlines.
 ///
 /// Source: v3.7.1 `client/pkg/logutil/zap_journal.go` for the fields and the priorities.
 fn journal_entry(entry: &Entry) -> Vec<u8> {

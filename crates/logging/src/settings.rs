@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 
-/// What is logged, how, and where to.
+/// Level, format and outputs of the log.
 #[derive(Clone, Debug, Default)]
 pub struct LogSettings {
     /// Always `zap`.
@@ -16,6 +16,6 @@ pub struct LogSettings {
     pub format: String,
     /// Whether a log file is rotated.
     pub rotation: bool,
-    /// When and how it is rotated, a JSON text.
+    /// The rotation policy as JSON.
     pub rotation_json: String,
 }

@@ -1,4 +1,4 @@
-//! What reaches a log file, and which settings are refused.
+//! Tests of log filtering and settings.
 
 use std::collections::BTreeSet;
 
@@ -19,14 +19,14 @@ fn settings(outputs: &[&str], level: &str) -> LogSettings {
 
 #[test]
 fn a_file_gets_lines_from_the_level_on() {
-    let scratch = TempDir::new().expect("a temporary folder");
+    let scratch = TempDir::new().expect("create temporary directory");
     let path = scratch.path().join("etcd.log").display().to_string();
-    let logger = Logger::open(&settings(&[&path], "warn")).expect("a logger");
+    let logger = Logger::open(&settings(&[&path], "warn")).expect("open logger");
     logger.write(&Line::info("too low"));
     logger.write(&Line::warn("kept").field("count", 1));
-    // Waits for the lines before it as well.
+    // A fatal line also flushes the earlier ones.
     logger.write(&Line::fatal("kept too"));
-    let text = std::fs::read_to_string(path).expect("the log file");
+    let text = std::fs::read_to_string(path).expect("read log file");
     let lines: Vec<serde_json::Value> = text
         .lines()
         .map(|line| serde_json::from_str(line).expect("a JSON line"))
@@ -35,7 +35,7 @@ fn a_file_gets_lines_from_the_level_on() {
     assert_eq!(messages, [Some("kept"), Some("kept too")]);
     assert_eq!(lines[0]["level"], "warn");
     assert_eq!(lines[0]["count"], 1);
-    let caller = lines[0]["caller"].as_str().expect("a caller");
+    let caller = lines[0]["caller"].as_str().expect("caller field");
     assert!(caller.starts_with("logging/tests.rs:"), "{caller}");
 }
 
@@ -48,7 +48,7 @@ fn dev_null_discards_everything() {
 #[test]
 fn wrong_settings_are_named() {
     let check = |settings: &LogSettings, text: &str| {
-        let error = Logger::open(settings).expect_err("a wrong setting");
+        let error = Logger::open(settings).expect_err("the settings should be rejected");
         assert!(error.to_string().starts_with(text), "{error}");
     };
     check(

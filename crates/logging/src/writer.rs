@@ -1,10 +1,10 @@
 //! Writes lines to one output in the background.
 //!
-//! A log collector that stops reading its pipe, or a disk that hangs, blocks whoever writes to it. So each output has a
-//! queue and a thread of its own, and logging never waits. When the queue is full, new lines are dropped and counted until
-//! the output has taken all queued ones; a line then says how many are missing at that place.
+//! A stalled log collector or disk blocks its writer, so each output has its own queue and thread, and
+//! logging never waits. When the queue is full, new lines are dropped until it has drained; a warning then
+//! reports how many.
 //!
-//! Lines that announce the end of the process are never dropped, and [`Writer::flush`] waits for them.
+//! `panic` and `fatal` lines are never dropped, and [`Writer::flush`] waits for them.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,22 +15,20 @@ use super::encode::{Entry, Format, timestamp};
 use super::line::{Level, Line};
 use super::output::Output;
 
-/// Lines that may wait for one output.
+/// Queue limits per output.
 const QUEUED_LINES_MAX: usize = 16_384;
 
-/// Bytes of lines that may wait for one output.
 const QUEUED_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// At the end of the process: how long to wait for an output that accepts nothing.
+/// How long a flush waits for an output that makes no progress.
 const STALLED_MAX: Duration = Duration::from_secs(1);
 
-/// At the end of the process: how long to wait for an output that accepts lines slowly.
+/// How long a flush waits in total.
 const FLUSH_MAX: Duration = Duration::from_secs(5);
 
-/// Lines that did not reach an output.
 static DROPPED_LINES: AtomicU64 = AtomicU64::new(0);
 
-/// Lines that did not reach an output since the start of the process.
+/// The number of lines dropped since the process started.
 pub fn dropped_lines() -> u64 {
     DROPPED_LINES.load(Ordering::Relaxed)
 }
@@ -39,7 +37,7 @@ pub fn dropped_lines() -> u64 {
 #[derive(Clone, Debug)]
 pub(super) struct Writer {
     shared: Arc<WriterState>,
-    /// Without a thread, lines are written by whoever logs.
+    /// If the thread could not be spawned, lines are written synchronously.
     has_thread: bool,
 }
 
@@ -48,7 +46,7 @@ struct WriterState {
     queue: Mutex<Queue>,
     /// Signaled when the thread waits and a line was queued.
     arrived: Condvar,
-    /// Signaled when everything is written and somebody flushes.
+    /// Signaled when the queue drains during a flush.
     written: Condvar,
     /// Locked while a line is written.
     output: Mutex<Output>,
@@ -58,18 +56,18 @@ struct WriterState {
 struct Queue {
     entries: VecDeque<Arc<Entry>>,
     bytes: usize,
-    /// Lines dropped behind the last entry.
+    /// Lines dropped after the last queued entry.
     gap: Option<Gap>,
     /// Whether the thread has written everything and waits.
     idle: bool,
     flushing: usize,
     /// When the output last accepted a line.
     last_written: Instant,
-    /// Whether a flush has run out of time and the output has accepted nothing since.
+    /// A flush has timed out, and the output has made no progress since.
     given_up: bool,
 }
 
-/// Lines that are missing in an output.
+/// A run of consecutive dropped lines.
 #[derive(Debug)]
 struct Gap {
     lines: u64,
@@ -88,7 +86,6 @@ impl Gap {
         gap.get_or_insert_with(begin).lines += 1;
     }
 
-    /// The line that takes the place of the missing ones.
     fn entry(&self) -> Arc<Entry> {
         let line = Line::warn("dropped log lines that this output did not accept")
             .field("dropped-lines", self.lines)
@@ -125,14 +122,13 @@ impl Writer {
         }
     }
 
-    /// The writer to standard error. Lines before and after the log is set up, and those that the journal refuses, go
-    /// through the same queue.
+    /// The shared writer to standard error, also used before `init` and for lines that the journal rejects.
     pub(super) fn stderr() -> Self {
         static STDERR: LazyLock<Writer> = LazyLock::new(|| Writer::start(Output::Stderr));
         STDERR.clone()
     }
 
-    /// Queues a line, or drops it if too many wait.
+    /// Queues a line, or drops it if the queue is full.
     pub(super) fn push(&self, entry: &Arc<Entry>) {
         if !self.has_thread {
             return self.shared.write(entry, &mut None);
@@ -198,16 +194,16 @@ impl WriterState {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The work of the thread, until the process ends.
+    /// Runs until the process exits.
     fn write_queued(&self) {
-        let mut refused = None;
+        let mut unreported = None;
         loop {
             let entry = self.next();
-            self.write(&entry, &mut refused);
+            self.write(&entry, &mut unreported);
         }
     }
 
-    /// Waits for the next line. The one before is written.
+    /// Also records that the previous line has been written.
     fn next(&self) -> Arc<Entry> {
         let mut queue = self.lock();
         queue.last_written = Instant::now();
@@ -225,20 +221,20 @@ impl WriterState {
         }
     }
 
-    /// Writes a line. `refused`: lines before it that failed, as they do on a full disk, and were not reported yet.
-    fn write(&self, entry: &Arc<Entry>, refused: &mut Option<Gap>) {
+    /// `unreported` counts earlier lines whose write failed, for example on a full disk.
+    fn write(&self, entry: &Arc<Entry>, unreported: &mut Option<Gap>) {
         let output = self.output.lock();
         let mut output = output.unwrap_or_else(PoisonError::into_inner);
-        if let Some(gap) = refused
+        if let Some(gap) = unreported
             && output.write(&gap.entry()).is_ok()
         {
-            *refused = None;
+            *unreported = None;
         }
         if output.write(entry).is_err() {
             match *output {
                 // The line is too long for a datagram, or the journal has stopped.
                 Output::Journal(_) => Writer::stderr().push(entry),
-                _ => Gap::count(refused, entry),
+                _ => Gap::count(unreported, entry),
             }
         }
     }

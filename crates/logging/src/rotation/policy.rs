@@ -32,7 +32,7 @@ impl Policy {
             let expected = |kind| invalid(&format!("{key} must be {kind}, not {value}"));
             let number = value
                 .as_u64()
-                .ok_or_else(|| expected("a whole number of 0 or more"));
+                .ok_or_else(|| expected("a non-negative integer"));
             let flag = value.as_bool().ok_or_else(|| expected("true or false"));
             match key.to_ascii_lowercase().as_str() {
                 "maxsize" => policy.file_bytes_max = number?.saturating_mul(MEBIBYTE),

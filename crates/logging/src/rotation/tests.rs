@@ -81,7 +81,7 @@ fn invalid_rotation_settings_name_the_cause() {
     for (json, cause) in [
         ("{maxsize: 1}", "improperly formatted log rotation config"),
         ("[]", "expected a JSON object"),
-        (r#"{"maxsize": "1MB"}"#, "maxsize must be a whole number"),
+        (r#"{"maxsize": "1MB"}"#, "maxsize must be a non-negative integer"),
         (r#"{"compress": 1}"#, "compress must be true or false"),
         (r#"{"max_size": 1}"#, "unknown key \"max_size\""),
     ] {

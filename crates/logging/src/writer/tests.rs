@@ -1,4 +1,4 @@
-//! Outputs that hang, are slow or refuse lines.
+//! Tests with blocked, slow and failing outputs.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, PipeReader, pipe};
@@ -11,9 +11,8 @@ use super::*;
 use crate::output::LogFile;
 use tempfile::TempDir;
 
-/// A writer to a pipe, and the end that a log collector reads.
 fn piped() -> (Writer, PipeReader) {
-    let (reader, writer) = pipe().expect("a pipe");
+    let (reader, writer) = pipe().expect("create pipe");
     let file = LogFile::new(File::from(OwnedFd::from(writer)));
     (Writer::start(Output::File(file)), reader)
 }
@@ -27,15 +26,15 @@ fn push(writer: &Writer, level: Level, number: u64) {
 fn overfill(writer: &Writer) -> u64 {
     let pushed = (0..).inspect(|&number| push(writer, Level::Info, number));
     let mut pushed = pushed.skip_while(|_| writer.shared.lock().gap.is_none());
-    pushed.next().expect("no end") + 1
+    pushed.next().expect("the range is infinite") + 1
 }
 
 fn read(lines: &mut impl Iterator<Item = std::io::Result<String>>) -> Value {
-    let line = lines.next().expect("another line").expect("a sound pipe");
-    serde_json::from_str(&line).expect("a whole line")
+    let line = lines.next().expect("another line").expect("read from pipe");
+    serde_json::from_str(&line).expect("valid JSON line")
 }
 
-/// Reads numbered lines up to the one that reports dropped ones, and returns the number of lines that are accounted for.
+/// Returns the number of lines read plus the number reported as dropped.
 fn read_to_gap(lines: &mut impl Iterator<Item = std::io::Result<String>>) -> u64 {
     for number in 0.. {
         let line = read(lines);
@@ -46,7 +45,7 @@ fn read_to_gap(lines: &mut impl Iterator<Item = std::io::Result<String>>) -> u64
         }
         assert_eq!(line["number"], number);
     }
-    unreachable!("numbers do not end")
+    unreachable!("the range is infinite")
 }
 
 #[test]
@@ -76,7 +75,7 @@ fn last_words_are_never_dropped() {
     }
 }
 
-/// The start of a flush that has an hour.
+/// As the start time of a flush, this keeps it from timing out.
 fn unhurried() -> Instant {
     Instant::now() + Duration::from_secs(3600)
 }
@@ -88,13 +87,13 @@ fn flush_waits_for_a_reader_that_reads() {
     let reading = std::thread::spawn(move || read_to_gap(&mut BufReader::new(reader).lines()));
     writer.flush(unhurried());
     assert!(writer.shared.lock().idle);
-    assert_eq!(reading.join().expect("whole lines"), pushed);
+    assert_eq!(reading.join().expect("reader thread panicked"), pushed);
 }
 
 #[test]
 fn flush_waits_once_for_an_output_that_hangs() {
     let (writer, reader) = piped();
-    let hung = writer.shared.output.lock().expect("no panic");
+    let hung = writer.shared.output.lock().expect("lock poisoned");
     push(&writer, Level::Info, 0);
     writer.flush(Instant::now());
     assert!(writer.shared.lock().given_up);
@@ -108,17 +107,17 @@ fn flush_waits_once_for_an_output_that_hangs() {
 
 #[test]
 fn lines_that_a_full_disk_refuses_are_counted_when_there_is_space_again() {
-    let scratch = TempDir::new().expect("a temporary folder");
+    let scratch = TempDir::new().expect("create temporary directory");
     let path = scratch.path().join("log").display().to_string();
-    let writer = Writer::start(Output::file("/dev/full").expect("a full device"));
+    let writer = Writer::start(Output::file("/dev/full").expect("open /dev/full"));
     for number in 0..3 {
         push(&writer, Level::Info, number);
     }
     writer.flush(unhurried());
-    *writer.shared.output.lock().expect("no panic") = Output::file(&path).expect("a file");
+    *writer.shared.output.lock().expect("lock poisoned") = Output::file(&path).expect("open log file");
     push(&writer, Level::Info, 3);
     writer.flush(unhurried());
-    let text = std::fs::read_to_string(&path).expect("the log");
+    let text = std::fs::read_to_string(&path).expect("read log file");
     let mut lines = text.lines().map(|line| Ok(line.to_owned()));
     assert_eq!(read(&mut lines)["dropped-lines"], 3);
     assert_eq!(read(&mut lines)["number"], 3);
@@ -127,7 +126,7 @@ fn lines_that_a_full_disk_refuses_are_counted_when_there_is_space_again() {
 
 #[test]
 fn lines_that_the_journal_refuses_are_not_counted_as_dropped() {
-    let unconnected = UnixDatagram::unbound().expect("a socket");
+    let unconnected = UnixDatagram::unbound().expect("create socket");
     let writer = Writer::start(Output::Journal(unconnected));
     let line = Line::info("refused by the journal");
     let mut refused = None;
