@@ -1,24 +1,24 @@
 //! The status codes of gRPC.
 
-/// The seventeen status codes of gRPC; the discriminant is the number on the wire.
+/// A gRPC status code. The discriminant is its number on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Code {
     /// The call succeeded.
     Ok = 0,
-    /// The caller gave up.
+    /// The caller canceled the call.
     Canceled = 1,
-    /// An error without a place in this list.
+    /// An error that fits no other code.
     Unknown = 2,
-    /// The request is wrong whatever the state of the system.
+    /// The request is invalid regardless of the system's state.
     InvalidArgument = 3,
-    /// The deadline passed first.
+    /// The deadline expired.
     DeadlineExceeded = 4,
-    /// A named thing does not exist.
+    /// The requested entity does not exist.
     NotFound = 5,
-    /// A thing to be created exists already.
+    /// The entity to create already exists.
     AlreadyExists = 6,
-    /// The caller is known and may not do this.
+    /// The caller lacks permission.
     PermissionDenied = 7,
     /// A quota or size limit is reached.
     ResourceExhausted = 8,
@@ -26,17 +26,17 @@ pub enum Code {
     FailedPrecondition = 9,
     /// A conflict between concurrent calls.
     Aborted = 10,
-    /// A position lies outside what exists.
+    /// The request is outside the valid range.
     OutOfRange = 11,
-    /// The method is not known here.
+    /// The method is not implemented.
     Unimplemented = 12,
-    /// An invariant of the server broke.
+    /// An internal server error.
     Internal = 13,
-    /// The service cannot answer now; a later try may succeed.
+    /// A transient failure; a retry may succeed.
     Unavailable = 14,
     /// Data is lost or damaged.
     DataLoss = 15,
-    /// The caller is not known.
+    /// The caller has no valid credentials.
     Unauthenticated = 16,
 }
 

@@ -15,10 +15,10 @@ pub struct Family<T> {
     values: RwLock<Vec<Combination<T>>>,
 }
 
-/// The values of the labels, and what is counted under them.
+/// Label values and their metric.
 type Combination<T> = (Box<[String]>, Arc<T>);
 
-/// A value that a family can make.
+/// A metric type that can be used in a family.
 pub trait FamilyValue {
     /// An empty value; `buckets` is given for histograms only.
     fn empty(buckets: Option<Buckets>) -> Self;
@@ -63,26 +63,26 @@ impl<T: FamilyValue> Family<T> {
     /// The value for these label values, in the order of the label names.
     pub fn with(&self, label_values: &[&str]) -> Arc<T> {
         assert_eq!(label_values.len(), self.labels.len(), "one value per label");
-        // What panics under this lock leaves whole combinations behind.
+        // The list stays consistent even if the lock is poisoned.
         let values = self.values.read().unwrap_or_else(PoisonError::into_inner);
-        if let Ok(place) = find(&values, label_values) {
-            return Arc::clone(&values[place].1);
+        if let Ok(index) = find(&values, label_values) {
+            return Arc::clone(&values[index].1);
         }
         drop(values);
         let mut values = self.values.write().unwrap_or_else(PoisonError::into_inner);
-        // Somebody else may have made it in between.
-        let place = find(&values, label_values).unwrap_or_else(|place| {
+        // Another thread may have inserted it in the meantime.
+        let index = find(&values, label_values).unwrap_or_else(|index| {
             let key = label_values
                 .iter()
                 .map(|value| (*value).to_owned())
                 .collect();
-            values.insert(place, (key, Arc::new(T::empty(self.buckets))));
-            place
+            values.insert(index, (key, Arc::new(T::empty(self.buckets))));
+            index
         });
-        Arc::clone(&values[place].1)
+        Arc::clone(&values[index].1)
     }
 
-    /// Forgets all combinations, for a label that carries the present state such as the cluster version.
+    /// Removes all series. Used for labels that hold a current value, such as the cluster version.
     pub fn clear(&self) {
         self.values
             .write()
@@ -90,7 +90,7 @@ impl<T: FamilyValue> Family<T> {
             .clear();
     }
 
-    /// Every combination, in order, with its labels as name and value.
+    /// Visits each series in order, with its labels as name-value pairs.
     pub(super) fn each(&self, mut visit: impl FnMut(&[(&str, &str)], &T)) {
         let values = self.values.read().unwrap_or_else(PoisonError::into_inner);
         for (key, value) in values.iter() {
@@ -105,7 +105,6 @@ impl<T: FamilyValue> Family<T> {
     }
 }
 
-/// The place of a combination, or where it belongs.
 fn find<T>(values: &[Combination<T>], label_values: &[&str]) -> Result<usize, usize> {
     values.binary_search_by(|(key, _)| {
         key.iter()

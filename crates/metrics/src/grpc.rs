@@ -20,14 +20,14 @@ const LATE_SERVICES: [&str; 2] = ["v3lockpb.Lock", "v3electionpb.Election"];
 pub struct Started(Instant);
 
 impl Started {
-    /// The time since then.
+    /// The time since the call started.
     #[must_use]
     pub fn elapsed(self) -> Duration {
         self.0.elapsed()
     }
 }
 
-/// Counters of all methods of a service table, by place in the table.
+/// Per-method gRPC metrics, indexed like the service's method table.
 #[derive(Debug)]
 pub struct GrpcMetrics {
     methods: Vec<MethodMetrics>,
@@ -71,25 +71,25 @@ impl GrpcMetrics {
         }
     }
 
-    /// A call began.
+    /// Records the start of a call.
     pub fn started(&self, index: usize) -> Started {
         self.methods[index].started.increment();
         Started(Instant::now())
     }
 
-    /// A request message of `bytes` bytes arrived.
+    /// Records a request message of `bytes` bytes.
     pub fn received(&self, index: usize, bytes: usize) {
         self.methods[index].received.increment();
         self.received_bytes.add(bytes as u64);
     }
 
-    /// A reply message of `bytes` bytes left.
+    /// Records a reply message of `bytes` bytes.
     pub fn sent(&self, index: usize, bytes: usize) {
         self.methods[index].sent.increment();
         self.sent_bytes.add(bytes as u64);
     }
 
-    /// A call ended.
+    /// Records a call's status code and duration.
     pub fn handled(&self, index: usize, code: Code, started: Started) {
         let method = &self.methods[index];
         method.handled[usize::from(code.number())].increment();
@@ -109,7 +109,7 @@ impl GrpcMetrics {
         let simple: [(_, _, CounterOf); 3] = [
             (
                 "grpc_server_started_total",
-                "Calls begun, by method.",
+                "Calls started, by method.",
                 |method| &method.started,
             ),
             (
@@ -133,7 +133,7 @@ impl GrpcMetrics {
         let name = "grpc_server_handled_total";
         writer.samples(
             name,
-            "Calls ended, by method and status code.",
+            "Calls completed, by method and status code.",
             "counter",
             |text| {
                 let mut codes = Code::ALL;

@@ -1,7 +1,7 @@
-//! What the process counts, and how it shows it: Prometheus' text format, with the names of official etcd.
+//! Prometheus metrics with the same names as etcd's.
 //!
-//! Everything that is counted on the hot path is a relaxed atomic in a field of its own: [`Metrics`] dereferences to
-//! the flat [`Table`]. Metrics with labels are a [`Family`]; who counts often asks it once and keeps the value.
+//! Hot-path metrics are relaxed atomics in the flat [`Table`], to which [`Metrics`] dereferences. Metrics
+//! with labels form a [`Family`]; frequent callers should look up their series once and keep it.
 
 mod code;
 mod family;
@@ -44,7 +44,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// All at zero. `extensive` measures the duration of every call, as `--metrics=extensive` asks.
+    /// Creates zeroed metrics. `extensive` adds per-method latency histograms (`--metrics=extensive`).
     #[must_use]
     pub fn new(extensive: bool) -> Self {
         Self {
@@ -58,7 +58,7 @@ impl Metrics {
         }
     }
 
-    /// The counters of gRPC calls, by place in `methods`. The first call fixes the methods of the process.
+    /// Returns the gRPC metrics, indexed like `methods`. Only the first call's `methods` are used.
     pub fn grpc(&self, methods: &[Method]) -> Arc<GrpcMetrics> {
         let make = || {
             let (received, sent) = (

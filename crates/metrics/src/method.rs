@@ -1,4 +1,4 @@
-//! The methods of gRPC services, as calls and their counters name them.
+//! Descriptions of gRPC methods.
 
 /// How many messages flow each way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,12 +26,12 @@ impl MethodKind {
     }
 }
 
-/// One method that a service answers.
+/// A gRPC method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Method {
     /// Full path, such as `/etcdserverpb.KV/Range`.
     pub path: &'static str,
-    /// How its messages flow.
+    /// Whether the method is unary or streaming.
     pub kind: MethodKind,
 }
 

@@ -1,13 +1,13 @@
-//! What the operating system says about the process, read at each scrape.
+//! Process metrics, read from the operating system at each scrape.
 
 use std::fs;
 
 use super::text::{TextWriter, sample};
 
-/// Clock ticks per second in `/proc`. The kernel has shown 100 to user space on every platform for decades.
+/// `USER_HZ`, the unit of times in `/proc`, which is 100 on all supported platforms.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// Facts of one moment; what cannot be read is left out.
+/// Values that cannot be read are `None`.
 #[derive(Debug, Default)]
 struct Facts {
     cpu_seconds: Option<f64>,
@@ -30,8 +30,8 @@ pub fn descriptor_limit() -> Option<u64> {
 impl Facts {
     fn read() -> Self {
         let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
-        // The command name may hold anything, so fields are counted from its closing parenthesis: the third field
-        // of the file is the first here.
+        // The command name may contain spaces and parentheses, so split after its end. `fields[0]` is field 3
+        // of proc(5).
         let fields: Vec<&str> = stat
             .rsplit_once(')')
             .map_or("", |(_, rest)| rest)
@@ -66,74 +66,74 @@ impl Facts {
     }
 }
 
-/// A number of the IP layer of the process's network namespace: a line of names, then a line of numbers.
+/// Reads an `IpExt` counter of the network namespace. The file has a line of names, then a line of values.
 fn network_octets(name: &str) -> Option<f64> {
     let text = fs::read_to_string("/proc/self/net/netstat").ok()?;
     let mut lines = text.lines().filter_map(|line| line.strip_prefix("IpExt: "));
-    let place = lines
+    let column = lines
         .next()?
         .split_whitespace()
         .position(|found| found == name)?;
-    lines.next()?.split_whitespace().nth(place)?.parse().ok()
+    lines.next()?.split_whitespace().nth(column)?.parse().ok()
 }
 
 pub(super) fn write(writer: &mut TextWriter) {
-    let facts = Facts::read();
+    let stats = Facts::read();
     let rows = [
         (
             "process_cpu_seconds_total",
             "CPU time used, in seconds.",
-            facts.cpu_seconds,
+            stats.cpu_seconds,
         ),
         (
             "process_max_fds",
             "Limit of open file descriptors.",
-            facts.max_descriptors,
+            stats.max_descriptors,
         ),
         (
             "process_open_fds",
             "Open file descriptors.",
-            facts.open_descriptors,
+            stats.open_descriptors,
         ),
         (
             "process_resident_memory_bytes",
             "Resident memory, in bytes.",
-            facts.resident_bytes,
+            stats.resident_bytes,
         ),
         (
             "process_start_time_seconds",
             "Start of the process, as Unix time.",
-            facts.start_seconds,
+            stats.start_seconds,
         ),
         (
             "process_virtual_memory_bytes",
             "Virtual memory, in bytes.",
-            facts.virtual_bytes,
+            stats.virtual_bytes,
         ),
         (
             "process_virtual_memory_max_bytes",
             "Limit of virtual memory, in bytes.",
-            facts.max_virtual_bytes,
+            stats.max_virtual_bytes,
         ),
         (
             "process_network_receive_bytes_total",
             "Bytes received by the network namespace of the process.",
-            facts.received_bytes,
+            stats.received_bytes,
         ),
         (
             "process_network_transmit_bytes_total",
             "Bytes sent by the network namespace of the process.",
-            facts.transmitted_bytes,
+            stats.transmitted_bytes,
         ),
         (
             "os_fd_limit",
             "Limit of open file descriptors.",
-            facts.max_descriptors,
+            stats.max_descriptors,
         ),
         (
             "os_fd_used",
             "Open file descriptors.",
-            facts.open_descriptors,
+            stats.open_descriptors,
         ),
         (
             "kvorum_log_dropped_lines_total",

@@ -1,4 +1,4 @@
-//! The text format, line by line.
+//! Tests of the Prometheus text format.
 
 use super::Metrics;
 use super::family::Family;
@@ -154,7 +154,7 @@ fn every_line_is_help_type_or_a_sample_of_the_metric_above() {
             assert!(value == "+Inf" || value.parse::<f64>().is_ok(), "{line}");
         }
     }
-    assert!(names.is_sorted(), "metrics are in order");
+    assert!(names.is_sorted(), "metrics must be sorted by name");
     let mut unique = names.clone();
     unique.dedup();
     assert_eq!(names, unique, "every metric appears once");

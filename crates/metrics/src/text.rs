@@ -6,7 +6,7 @@ use super::value::{Counter, Gauge, Histogram};
 /// Value of the Content-Type header for this format.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
 
-/// Collects the text of whole metrics and puts them in the order of their names.
+/// Collects metrics and outputs them sorted by name.
 #[derive(Debug, Default)]
 pub(super) struct TextWriter {
     metrics: Vec<(&'static str, String)>,
@@ -14,7 +14,7 @@ pub(super) struct TextWriter {
 
 /// A metric that can be written.
 pub(super) trait Metric {
-    /// The word behind `# TYPE`.
+    /// The value of the `# TYPE` line.
     const TYPE: &'static str;
 
     /// Writes the samples, without HELP and TYPE.
@@ -22,12 +22,12 @@ pub(super) trait Metric {
 }
 
 impl TextWriter {
-    /// Adds one metric. One without samples leaves nothing behind.
+    /// Metrics without samples are omitted.
     pub(super) fn metric<M: Metric>(&mut self, name: &'static str, help: &str, metric: &M) {
         self.samples(name, help, M::TYPE, |text| metric.samples(name, text));
     }
 
-    /// Adds one metric whose samples `write` writes.
+    /// Adds a metric whose samples are produced by `write`.
     pub(super) fn samples(
         &mut self,
         name: &'static str,
@@ -51,15 +51,14 @@ impl TextWriter {
     }
 }
 
-/// Writes one line.
 pub(super) fn sample(text: &mut String, name: &str, labels: &[(&str, &str)], value: f64) {
     text.push_str(name);
-    for (place, (label, value)) in labels.iter().enumerate() {
+    for (index, (label, value)) in labels.iter().enumerate() {
         let value = value
             .replace('\\', "\\\\")
             .replace('"', "\\\"")
             .replace('\n', "\\n");
-        text.push(if place == 0 { '{' } else { ',' });
+        text.push(if index == 0 { '{' } else { ',' });
         text.push_str(label);
         text.push_str("=\"");
         text.push_str(&value);
@@ -73,7 +72,7 @@ pub(super) fn sample(text: &mut String, name: &str, labels: &[(&str, &str)], val
     text.push('\n');
 }
 
-/// A float as Go's `%g` writes it: the shortest digits that read back, an exponent from a million on.
+/// Formats like Go's `%g`: the shortest digits that round-trip, with an exponent from 1e6 upward.
 pub(super) fn go_float(value: f64) -> String {
     if value.is_nan() {
         return "NaN".to_owned();
@@ -93,7 +92,7 @@ pub(super) fn go_float(value: f64) -> String {
     format!("{digits}e{sign}{:02}", exponent.abs())
 }
 
-/// Numbers whose decimal exponent lies below the first or is the second or more are written with an exponent.
+/// The half-open range of decimal exponents that are written without scientific notation.
 /// Source: Go `strconv/ftoa.go`, `%g` with the shortest precision; Prometheus' text encoder uses it.
 const SMALLEST_PLAIN_EXPONENT: i32 = -4;
 const LARGEST_PLAIN_EXPONENT: i32 = 6;

@@ -1,17 +1,15 @@
-//! Values that change on the hot path: relaxed atomics, no lock, no allocation after the first use.
+//! Lock-free counters, gauges and histograms that do not allocate after first use.
 //!
-//! Every request counts in a dozen places. If all threads wrote the same words, each count would wait for the others'
-//! cores, the more of them the longer. So counters and histograms are kept in [`SHARDS`] parts of which a thread writes
-//! one, and whoever asks adds them up.
+//! Each request updates about a dozen metrics. To avoid cache-line contention, counters and histograms have
+//! [`SHARDS`] shards: a thread writes to one, and readers sum them all.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// Parts of a value; more threads than these share.
+/// With more threads than this, some share a shard.
 const SHARDS: usize = 16;
 
-/// The part that this thread writes.
 fn shard() -> usize {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
     thread_local! {
@@ -20,7 +18,6 @@ fn shard() -> usize {
     OWN.with(|own| *own)
 }
 
-/// A count alone on its cache line.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 struct Cell(AtomicU64);
@@ -44,7 +41,7 @@ impl Counter {
         self.cells()[shard()].0.fetch_add(count, Ordering::Relaxed);
     }
 
-    /// Takes over a count that is kept elsewhere and only grows. Nobody else adds to this counter.
+    /// Mirrors a monotonic count that is kept elsewhere. Do not combine with `add`.
     pub fn raise_to(&self, count: u64) {
         self.cells()[0].0.fetch_max(count, Ordering::Relaxed);
     }
@@ -97,18 +94,17 @@ impl Buckets {
     }
 }
 
-/// How often values fell between fixed bounds.
+/// Counts observations in fixed buckets.
 #[derive(Debug)]
 pub struct Histogram {
     bounds: Vec<f64>,
     parts: [OnceLock<Box<Part>>; SHARDS],
 }
 
-/// What some threads have counted.
 #[derive(Debug)]
 #[repr(align(64))]
 struct Part {
-    /// One count per bound, and one for what lies above all.
+    /// One count per bound, plus the `+Inf` bucket.
     counts: Vec<AtomicU64>,
     sum: AtomicU64,
 }
@@ -120,7 +116,7 @@ impl Histogram {
         Self::with_bounds(buckets.bounds())
     }
 
-    /// An empty histogram with these bounds, which ascend.
+    /// An empty histogram with the given ascending bounds.
     #[must_use]
     pub fn with_bounds(bounds: Vec<f64>) -> Self {
         Self {
@@ -129,7 +125,6 @@ impl Histogram {
         }
     }
 
-    /// The part of this thread.
     fn part(&self) -> &Part {
         self.parts[shard()].get_or_init(|| {
             let counts = std::iter::repeat_with(AtomicU64::default);
@@ -143,15 +138,15 @@ impl Histogram {
     fn parts(&self) -> impl Iterator<Item = &Part> {
         self.parts
             .iter()
-            .filter_map(|part| part.get().map(Box::as_ref))
+            .filter_map(|shard| shard.get().map(Box::as_ref))
     }
 
     /// Counts one value.
     pub fn observe(&self, value: f64) {
-        let place = self.bounds.partition_point(|bound| *bound < value);
-        let part = self.part();
-        part.counts[place].fetch_add(1, Ordering::Relaxed);
-        add_float(&part.sum, value);
+        let bucket = self.bounds.partition_point(|bound| *bound < value);
+        let shard = self.part();
+        shard.counts[bucket].fetch_add(1, Ordering::Relaxed);
+        add_float(&shard.sum, value);
     }
 
     /// Counts one duration, in seconds.
@@ -164,8 +159,8 @@ impl Histogram {
     pub fn cumulative(&self) -> Vec<(f64, u64)> {
         let bounds = self.bounds.iter().copied().chain([f64::INFINITY]);
         let mut total = 0;
-        let counts = (0..=self.bounds.len()).map(|place| {
-            let counts = self.parts().map(|part| &part.counts[place]);
+        let counts = (0..=self.bounds.len()).map(|bucket| {
+            let counts = self.parts().map(|shard| &shard.counts[bucket]);
             total += counts
                 .map(|count| count.load(Ordering::Relaxed))
                 .sum::<u64>();
@@ -177,14 +172,14 @@ impl Histogram {
     /// The sum of all values.
     #[must_use]
     pub fn sum(&self) -> f64 {
-        let sums = self.parts().map(|part| part.sum.load(Ordering::Relaxed));
+        let sums = self.parts().map(|shard| shard.sum.load(Ordering::Relaxed));
         sums.map(f64::from_bits).sum()
     }
 }
 
 fn add_float(cell: &AtomicU64, delta: f64) {
     let add = |bits| Some((f64::from_bits(bits) + delta).to_bits());
-    // The closure always has a value, so this cannot fail.
+    // Cannot fail: the closure always returns `Some`.
     let _ = cell.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
 }
 
