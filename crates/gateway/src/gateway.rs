@@ -84,15 +84,15 @@ impl Gateway {
         route: &'static Route,
         context: CallContext,
         body: HttpBody,
-        carrier: Carrier,
+        protocol: Carrier,
     ) -> Result<HttpAnswer, Status> {
-        let requests = Requests::new(body, carrier, route.request, self.limits);
+        let requests = Requests::new(body, protocol, route.request, self.limits);
         if route.kind == MethodKind::Bidi {
             let call = self.caller.open(route.method, context)?;
             return Ok(stream::respond(route, call, Some(requests)).await);
         }
         let request = requests.single().await?;
-        // The client would take the call for failed, so it must not run.
+        // The client considers an expired call failed, so it must not run.
         if context
             .deadline
             .is_some_and(|deadline| deadline <= Instant::now())

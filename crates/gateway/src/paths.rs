@@ -25,7 +25,7 @@ pub(crate) fn is_gateway_path(path: &str) -> bool {
     path.starts_with("v3/") || path.starts_with("v3beta/") || path == "v3"
 }
 
-/// The route for a path as a client may write it.
+/// Also accepts percent-encoded paths and the `/v3beta/` prefix.
 pub(crate) fn route(path: &str) -> Result<&'static Route, Status> {
     Route::find(path)
         .or_else(|| Route::find(&percent_decode(path)?.replacen("/v3beta/", "/v3/", 1)))
@@ -46,7 +46,7 @@ pub(crate) fn resolve(request: &HttpRequest) -> Result<&'static Route, HttpRespo
     }
 }
 
-/// Forms may name another method in a header.
+/// Form posts can override the method with `X-HTTP-Method-Override`.
 fn is_post(request: &HttpRequest) -> bool {
     let is_overridden = request
         .header("x-http-method-override")

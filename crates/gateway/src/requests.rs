@@ -12,10 +12,10 @@ use crate::schema::Message;
 /// How much larger than the largest gRPC message its JSON form may be, for base64, names and indentation.
 const JSON_SIZE_FACTOR: usize = 4;
 
-/// Requests in the body of one streaming call.
+/// Maximum number of requests in the body of one streaming call.
 const BODY_VALUES_MAX: usize = 100_000;
 
-/// Time to send a body, or one request of a stream.
+/// Time limit for receiving a body, or one request of a stream.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy)]
@@ -80,18 +80,18 @@ pub(crate) struct Requests {
 impl Requests {
     pub(crate) fn new(
         body: HttpBody,
-        carrier: Carrier,
+        protocol: Carrier,
         message: &'static Message,
         limits: Limits,
     ) -> Self {
         Self {
             body,
-            carrier,
+            carrier: protocol,
             message,
             limits,
             splitter: Splitter::default(),
             count: 0,
-            deadline: (carrier == Carrier::Http).then(|| Instant::now() + limits.timeout),
+            deadline: (protocol == Carrier::Http).then(|| Instant::now() + limits.timeout),
         }
     }
 
@@ -184,7 +184,7 @@ mod tests {
         }
     }
 
-    fn requests(carrier: Carrier, text: &'static str) -> Requests {
+    fn requests(protocol: Carrier, text: &'static str) -> Requests {
         let limits = Limits {
             message_bytes_max: 2,
             json_bytes_max: 12,
@@ -194,7 +194,7 @@ mod tests {
         let message = Route::find("/v3/lease/keepalive").unwrap().request;
         Requests::new(
             HttpBody::from_pieces(Stalling(text.into())),
-            carrier,
+            protocol,
             message,
             limits,
         )
@@ -202,7 +202,7 @@ mod tests {
 
     #[tokio::test]
     async fn streamed_bodies_are_limited_in_size_count_and_time() {
-        for (carrier, text, accepted, expected) in [
+        for (protocol, text, accepted, expected) in [
             (Carrier::Http, "", 0, "request is incomplete after"),
             (
                 Carrier::Http,
@@ -236,7 +236,7 @@ mod tests {
                 "larger than max (3 vs. 2)",
             ),
         ] {
-            let mut requests = requests(carrier, text);
+            let mut requests = requests(protocol, text);
             for _ in 0..accepted {
                 assert!(requests.next().await.unwrap().is_some(), "{text}");
             }

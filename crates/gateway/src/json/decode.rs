@@ -10,7 +10,7 @@ use super::parser::{DecodeError, Parser, Result, Token, TokenKind};
 use super::scalars::{decode_base64, integer, unquote};
 use crate::schema::{Field, Kind, Label, Message};
 
-/// How much of a wrong value an error message repeats.
+/// Maximum length of an invalid value quoted in an error message.
 const EXCERPT_BYTES_MAX: usize = 256;
 
 /// Transcodes the first JSON value of `text` into a protobuf message. Blank text is the empty message.

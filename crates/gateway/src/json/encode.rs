@@ -11,7 +11,7 @@ use prost::encoding::decode_varint;
 use super::scalars::encode_base64;
 use crate::schema::{Field, Kind, Label, Message};
 
-/// A chunk of JSON ends with the field that passes this size.
+/// A JSON chunk ends after the first field that exceeds this size.
 pub(super) const CHUNK_BYTES: usize = 64 * 1024;
 
 /// Capacity for names and numbers, beyond what the size of the message suggests.

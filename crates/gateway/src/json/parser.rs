@@ -35,7 +35,7 @@ pub(super) struct Parser<'a> {
     text: &'a [u8],
     offset: usize,
     depth: usize,
-    /// The last token was an opening bracket, so no comma is due.
+    /// The last token was an opening bracket, so no comma is expected.
     is_first: bool,
 }
 

@@ -98,5 +98,5 @@ pub(super) fn encode_base64(bytes: &[u8], out: &mut Vec<u8>) {
     out.resize(start + bytes.len().div_ceil(3) * 4, 0);
     BASE64
         .encode_slice(bytes, &mut out[start..])
-        .expect("four characters hold three bytes");
+        .expect("the buffer fits the base64 output");
 }
