@@ -1,4 +1,5 @@
-//! Sends finished spans to the collector in batches. A slow or missing collector costs spans and never delays a call.
+//! Sends finished spans to the collector in batches. If it is slow or unreachable, spans are dropped; calls
+//! are never delayed.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -126,7 +127,7 @@ impl Exporter {
 
     fn take_batch(&self) -> Vec<Span> {
         let mut queue = self.queue();
-        // Under lasting overload, one line per queue length is enough.
+        // Under sustained overload, warn only once per queue's worth of dropped spans.
         if queue.dropped >= queue.spans.len().max(1) {
             let spans = std::mem::take(&mut queue.dropped);
             tracing::warn!(spans, "dropped spans because the collector is too slow");

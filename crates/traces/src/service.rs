@@ -17,7 +17,7 @@ use crate::otlp::{self, Attribute, number, text};
 use crate::sampling;
 use crate::span::OpenSpan;
 
-/// Status codes that blame the server. Only these mark a span as failed.
+/// Only these server-side errors mark a span as failed.
 const SERVER_ERRORS: [Code; 6] = [
     Code::Unknown,
     Code::DeadlineExceeded,
@@ -55,7 +55,7 @@ pub(crate) struct TracedService {
     pub(crate) listener: Vec<Attribute>,
 }
 
-/// The attributes that say where a call arrived.
+/// Span attributes for the listener's address.
 pub(crate) fn listener_attributes(address: &Address) -> Vec<Attribute> {
     let address = match address {
         Address::Tcp(address) => address.clone(),

@@ -55,7 +55,6 @@ impl OpenSpan {
         child
     }
 
-    /// Converts a moment to Unix time.
     pub(crate) fn nanos_at(&self, moment: Instant) -> u64 {
         self.data.start_nanos + (moment - self.started).as_nanos() as u64
     }
