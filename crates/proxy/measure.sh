@@ -1,6 +1,6 @@
 #!/bin/bash
 # Measures puts sent to a member directly and through the gRPC proxy. CPU time is that of both processes.
-# Usage: measure.sh [FOLDER_WITH_BINARIES [SECONDS]]
+# Usage: measure.sh [BINARY_DIRECTORY [SECONDS]]
 set -euo pipefail
 bin=${1:-target/release}
 data=$(mktemp -d)

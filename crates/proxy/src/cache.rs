@@ -1,4 +1,5 @@
-//! Answers to serializable ranges. A hit needs a member to confirm the caller's permission and the revision.
+//! Caches responses to serializable ranges. On a hit, a member still confirms the caller's permission and the
+//! revision.
 
 use std::collections::HashMap;
 

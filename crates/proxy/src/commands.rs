@@ -67,7 +67,7 @@ const GATEWAY: &[Flag] = &[Flag::new(
     "retry-delay",
     Kind::Duration,
     "1m0s",
-    "How long a failed endpoint is avoided",
+    "Delay before retrying a failed endpoint",
 )];
 
 const GRPC: &[Flag] = &[
@@ -76,21 +76,21 @@ const GRPC: &[Flag] = &[
         "",
         "Address in the member list; default: --listen-addr",
     ),
-    Flag::new("max-send-bytes", Kind::Uint, "1572864", "Largest request"),
+    Flag::new("max-send-bytes", Kind::Uint, "1572864", "Maximum request size in bytes"),
     Flag::new(
         "max-recv-bytes",
         Kind::Uint,
         "2147483647",
-        "Largest response",
+        "Maximum response size in bytes",
     ),
     Flag::bytes(
         "cert",
         "",
-        "Certificate for the cluster, without a common name",
+        "Client certificate for the cluster; must not have a common name",
     ),
-    Flag::bytes("key", "", "Key of --cert"),
+    Flag::bytes("key", "", "Private key for --cert"),
     Flag::bytes("cacert", "", "CA bundle to verify members"),
-    Flag::bytes("cert-file", "", "Certificate shown to clients"),
-    Flag::bytes("key-file", "", "Key of --cert-file"),
+    Flag::bytes("cert-file", "", "Server certificate for client connections"),
+    Flag::bytes("key-file", "", "Private key for --cert-file"),
     Flag::bytes("trusted-ca-file", "", "CA bundle to verify clients"),
 ];

@@ -1,4 +1,4 @@
-//! Reads `--endpoints` and refuses those that lead back to the proxy.
+//! Parses `--endpoints` and rejects any that point to the proxy itself.
 
 use std::net::{SocketAddr, UdpSocket};
 
@@ -7,7 +7,7 @@ use kvorum_cli::Line;
 use kvorum_client::Endpoint;
 use tokio::net::lookup_host;
 
-pub(crate) async fn read(line: &Line, own: SocketAddr) -> Result<Vec<Endpoint>> {
+pub(crate) async fn read(line: &Line, listen_address: SocketAddr) -> Result<Vec<Endpoint>> {
     let mut endpoints = Vec::new();
     let given = line.list("endpoints").join(",");
     for text in kvorum_proto::list::items(&given) {
@@ -16,7 +16,7 @@ pub(crate) async fn read(line: &Line, own: SocketAddr) -> Result<Vec<Endpoint>> 
             && let Ok(mut addresses) = lookup_host(target).await
         {
             ensure!(
-                !addresses.any(|address| leads_to(address, own)),
+                !addresses.any(|address| leads_to(address, listen_address)),
                 "endpoint {text} is the proxy's own listen address"
             );
         }

@@ -100,7 +100,7 @@ impl Gateway {
     }
 
     async fn dial(&self, target: &Target) -> Result<TcpStream> {
-        // The name may point at the gateway by now.
+        // DNS may have changed to point at the gateway itself.
         let found = lookup_host((target.host.as_str(), target.port)).await?;
         let others: Vec<_> = found
             .filter(|it| !endpoints::leads_to(*it, self.own))

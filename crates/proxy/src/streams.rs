@@ -10,7 +10,7 @@ use tokio::task::AbortHandle;
 
 use crate::upstream::status;
 
-/// Bounded by the credits.
+/// Bounded in practice by the transport's request permits.
 pub(crate) type Requests = mpsc::UnboundedReceiver<(Bytes, Credit)>;
 
 pub(crate) struct Replies {
@@ -81,7 +81,7 @@ where
     })
 }
 
-/// Passes messages in both directions unchanged. Each response releases the credit of one request.
+/// Each response releases the permit of one request.
 pub(crate) async fn relay(
     mut call: RelayedCall,
     mut requests: Requests,

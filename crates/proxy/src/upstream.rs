@@ -1,4 +1,4 @@
-//! Calls to the cluster in the name of a client.
+//! Calls the cluster on behalf of a client.
 
 use std::sync::Arc;
 
@@ -45,7 +45,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// For streams that wait for their reader, which would stall the other calls of a shared connection.
+    /// For streams whose slow reader would stall other calls on the shared connection.
     pub(crate) fn private_client(&self) -> Client {
         Client::new(&self.config).expect("the shared client has the same configuration")
     }
@@ -86,7 +86,7 @@ pub(crate) async fn next(call: &mut RelayedCall) -> Result<Bytes, Status> {
     call.receive()
         .await
         .map_err(status)?
-        .ok_or(Status::new(Code::Unavailable, "the member ended the call"))
+        .ok_or(Status::new(Code::Unavailable, "the upstream member closed the call unexpectedly"))
 }
 
 pub(crate) fn status(status: kvorum_client::Status) -> Status {

@@ -1,4 +1,4 @@
-//! Watches. Identical ones with the same token share one watch in the cluster.
+//! Proxies watches. Identical watches with the same token share one upstream watch.
 //!
 //! The shared watch carries that token, so the member cancels it when the user loses the permission. A watcher that
 //! names a start revision, falls behind or asks for progress gets a watch of its own, from its next revision.
@@ -21,7 +21,7 @@ use crate::streams::{Replies, Requests};
 use crate::upstream::{Caller, Cluster, decode, next, status};
 
 pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
-/// Responses that a watcher may lag behind a shared watch.
+/// How many responses a watcher may lag behind a shared watch.
 const SHARED_BACKLOG_MAX: usize = 64;
 
 type Feed = broadcast::Sender<Result<WatchResponse, Status>>;
@@ -137,7 +137,7 @@ impl Session {
         {
             return Ok(shared);
         }
-        // This also gets the member's own words for a refusal.
+        // If sharing was rejected, this also obtains the member's error message.
         let (call, created) = self.open(&self.private, request).await?;
         Ok((Source::Own(Box::new(call)), created))
     }
@@ -194,11 +194,11 @@ impl Session {
         let mut call = match source {
             Source::Own(call) => *call,
             Source::Shared(mut feed) => {
-                let mut seen = header.revision;
+                let mut delivered_revision = header.revision;
                 let wants_progress = loop {
                     let mut response = tokio::select! {
-                        asked = control.recv() => {
-                            if asked.is_some() { break true }
+                        signal = control.recv() => {
+                            if signal.is_some() { break true }
                             self.send(id, canceled).await;
                             return Ok(());
                         }
@@ -211,11 +211,11 @@ impl Session {
                         self.send(id, response).await;
                         return Ok(());
                     }
-                    if skip_seen(&mut response, &mut seen) {
+                    if skip_seen(&mut response, &mut delivered_revision) {
                         self.send(id, response).await;
                     }
                 };
-                request.start_revision = seen + 1;
+                request.start_revision = delivered_revision + 1;
                 let (mut call, created) = self.open(&self.private, &request).await?;
                 // The client resumes on a new stream, with a fresh token if that was the reason.
                 if created.canceled {
@@ -232,7 +232,7 @@ impl Session {
         };
         loop {
             let response: WatchResponse = tokio::select! {
-                asked = control.recv() => if asked.is_some() {
+                signal = control.recv() => if signal.is_some() {
                     ask(&mut call, progress())?;
                     continue;
                 } else {
@@ -249,8 +249,8 @@ impl Session {
     }
 }
 
-/// Drops events up to revision `seen` and advances it. Returns whether the response is still worth sending.
-fn skip_seen(response: &mut WatchResponse, seen: &mut i64) -> bool {
+/// Also advances `delivered`. Returns whether the response still needs to be sent.
+fn skip_seen(response: &mut WatchResponse, delivered: &mut i64) -> bool {
     let last = response
         .events
         .last()
@@ -259,10 +259,10 @@ fn skip_seen(response: &mut WatchResponse, seen: &mut i64) -> bool {
     let revision = last.unwrap_or(response.header.unwrap_or_default().revision);
     response
         .events
-        .retain(|event| event.kv.as_ref().is_some_and(|kv| kv.mod_revision > *seen));
-    let is_news = revision > *seen || last.is_none() && revision == *seen;
-    *seen = revision.max(*seen);
-    is_news
+        .retain(|event| event.kv.as_ref().is_some_and(|kv| kv.mod_revision > *delivered));
+    let is_new = revision > *delivered || last.is_none() && revision == *delivered;
+    *delivered = revision.max(*delivered);
+    is_new
 }
 
 /// Broadcasts responses until the watch ends or its last watcher leaves.
