@@ -1,6 +1,6 @@
 use kvorum_client::{Client, Election, Error, Session};
 
-/// Works while this process leads. False: the lead was lost before the work was done.
+/// Runs `work` as the leader. Returns `false` if leadership was lost before it finished.
 pub async fn lead(client: &Client, work: impl Future<Output = ()>) -> Result<bool, Error> {
     let mut session = Session::open(client, 10).await?;
     let leader = Election::campaign(&session, "scheduler", "host-1").await?;

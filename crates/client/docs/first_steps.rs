@@ -1,7 +1,7 @@
 use kvorum_client::{Client, Config, Error, KeyRange};
 use kvorum_proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest};
 
-/// Writes a key, reads it, and sees it in a watch that began before.
+/// Starts a watch, writes a key, reads it back and receives the event.
 pub async fn first_steps(endpoints: &[&str]) -> Result<Vec<String>, Error> {
     let client = Client::new(&Config::new(endpoints.iter().copied()))?;
     let range = KeyRange::prefix("config/");

@@ -2,8 +2,8 @@ use kvorum_client::{Client, Error};
 use kvorum_proto::etcdserverpb::PutRequest;
 use kvorum_proto::ids::LeaseId;
 
-/// Writes a key that is there as long as this process keeps its lease alive, here `times` times.
-pub async fn register(client: &Client, times: usize) -> Result<i64, Error> {
+/// Writes a key attached to a lease, then renews the lease `renewals` times.
+pub async fn register(client: &Client, renewals: usize) -> Result<i64, Error> {
     let lease = client.lease_grant(3).await?.id;
     let put = PutRequest {
         key: "workers/host-1".into(),
@@ -12,8 +12,8 @@ pub async fn register(client: &Client, times: usize) -> Result<i64, Error> {
     };
     client.put(&put).await?;
     let mut keeper = client.lease_keep_alive(LeaseId(lease));
-    for _ in 0..times {
-        // None would mean that the lease is gone, and the key with it.
+    for _ in 0..renewals {
+        // `None` means that the lease has expired and the key has been deleted.
         if keeper.next().await?.is_none() {
             break;
         }

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use kvorum_client::{Client, Error, Mirror};
 use kvorum_proto::mvccpb::event::EventType;
 
-/// Copies the keys with a prefix into a map and follows their changes until one key is there.
+/// Mirrors a prefix into a map and applies updates until the key `until` exists.
 pub async fn follow(client: &Client, until: &str) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, Error> {
     let mut copy = BTreeMap::new();
     let mut mirror = Mirror::new(client, "config/");

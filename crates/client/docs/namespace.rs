@@ -1,7 +1,7 @@
 use kvorum_client::{Client, Error, Namespace};
 use kvorum_proto::etcdserverpb::PutRequest;
 
-/// Writes the key `app/color`, which is `color` here.
+/// Writes `color` in the namespace, which is stored as `app/color`.
 pub async fn paint(client: &Client) -> Result<(), Error> {
     let app = Namespace::new(client, "app/");
     let put = PutRequest {

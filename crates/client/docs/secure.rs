@@ -2,7 +2,7 @@ use std::path::Path;
 
 use kvorum_client::{Client, Config, Credentials, Error, Tls, TlsOptions};
 
-/// A client that shows a certificate of its own, and logs in with a password.
+/// Creates a client that presents a client certificate and authenticates with a password.
 pub fn connect(endpoint: &str, folder: &Path) -> Result<Client, Error> {
     let mut config = Config::new([endpoint]);
     config.tls = Some(Tls::new(&TlsOptions {

@@ -1,13 +1,13 @@
 use kvorum_client::{Client, Error};
 
-/// Reads a whole snapshot of the one member that the client has as endpoint, telling how many bytes
-/// are still to come.
-pub async fn save(client: &Client, mut to_come: impl FnMut(u64)) -> Result<Vec<u8>, Error> {
+/// Downloads a snapshot from the client's single endpoint. `on_progress` receives the number of bytes
+/// remaining.
+pub async fn save(client: &Client, mut on_progress: impl FnMut(u64)) -> Result<Vec<u8>, Error> {
     let mut snapshot = client.snapshot().await?;
     let mut file = Vec::new();
     while let Some(bytes) = snapshot.next().await? {
         file.extend_from_slice(&bytes);
-        to_come(snapshot.remaining_bytes());
+        on_progress(snapshot.remaining_bytes());
     }
     Ok(file)
 }

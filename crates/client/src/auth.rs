@@ -57,28 +57,28 @@ const ROLE_REVOKE_PERMISSION: Method<
 > = Method::new("/etcdserverpb.Auth/RoleRevokePermission", Retry::Once);
 
 impl Client {
-    /// Makes the members ask who a caller is. There must be a user `root` with the role `root`.
+    /// Enables authentication. Requires a user `root` with the role `root`.
     ///
     /// # Errors
-    /// What the server refuses.
+    /// The server rejects the request.
     pub async fn auth_enable(&self) -> Result<AuthEnableResponse, Error> {
         let request = AuthEnableRequest {};
         self.call(&AUTH_ENABLE, &request).await
     }
 
-    /// Lets everybody do everything again.
+    /// Disables authentication.
     ///
     /// # Errors
-    /// What the server refuses.
+    /// The server rejects the request.
     pub async fn auth_disable(&self) -> Result<AuthDisableResponse, Error> {
         let request = AuthDisableRequest {};
         self.call(&AUTH_DISABLE, &request).await
     }
 
-    /// Whether callers are asked who they are, and how often users and roles changed.
+    /// Returns whether authentication is enabled, and the auth revision.
     ///
     /// # Errors
-    /// What the server refuses.
+    /// The server rejects the request.
     pub async fn auth_status(&self) -> Result<AuthStatusResponse, Error> {
         let request = AuthStatusRequest {};
         self.call(&AUTH_STATUS, &request).await
@@ -87,7 +87,7 @@ impl Client {
     /// Deletes a user.
     ///
     /// # Errors
-    /// What the server refuses.
+    /// The server rejects the request.
     pub async fn user_delete(&self, name: &str) -> Result<AuthUserDeleteResponse, Error> {
         let request = AuthUserDeleteRequest {
             name: name.to_owned(),
@@ -95,10 +95,10 @@ impl Client {
         self.call(&USER_DELETE, &request).await
     }
 
-    /// The roles of a user.
+    /// Returns a user's roles.
     ///
     /// # Errors
-    /// What the server refuses.
+    /// The server rejects the request.
     pub async fn user_get(&self, name: &str) -> Result<AuthUserGetResponse, Error> {
         let request = AuthUserGetRequest {
             name: name.to_owned(),
@@ -106,19 +106,19 @@ impl Client {
         self.call(&USER_GET, &request).await
     }
 
-    /// The names of all users.
+    /// Lists all user names.
     ///
     /// # Errors
-    /// What the server refuses.
+    /// The server rejects the request.
     pub async fn user_list(&self) -> Result<AuthUserListResponse, Error> {
         let request = AuthUserListRequest {};
         self.call(&USER_LIST, &request).await
     }
 
-    /// Gives a user another password, sent as it is: use TLS.
+    /// Changes a user's password. The password is sent unhashed, so use TLS.
     ///
     /// # Errors
-    /// What the server refuses.
+    /// The server rejects the request.
     pub async fn user_change_password(
         &self,
         name: &str,
@@ -132,10 +132,10 @@ impl Client {
         self.call(&USER_CHANGE_PASSWORD, &request).await
     }
 
-    /// Gives a role to a user.
+    /// Grants a role to a user.
     ///
     /// # Errors
-    /// What the server refuses.
+    /// The server rejects the request.
     pub async fn user_grant_role(
         &self,
         user: &str,
@@ -148,10 +148,10 @@ impl Client {
         self.call(&USER_GRANT_ROLE, &request).await
     }
 
-    /// Takes a role away from a user.
+    /// Revokes a role from a user.
     ///
     /// # Errors
-    /// What the server refuses.
+    /// The server rejects the request.
     pub async fn user_revoke_role(
         &self,
         user: &str,
@@ -164,10 +164,10 @@ impl Client {
         self.call(&USER_REVOKE_ROLE, &request).await
     }
 
-    /// Makes a role without permissions.
+    /// Creates a role with no permissions.
     ///
     /// # Errors
-    /// What the server refuses.
+    /// The server rejects the request.
     pub async fn role_add(&self, name: &str) -> Result<AuthRoleAddResponse, Error> {
         let request = AuthRoleAddRequest {
             name: name.to_owned(),
@@ -175,10 +175,10 @@ impl Client {
         self.call(&ROLE_ADD, &request).await
     }
 
-    /// The permissions of a role.
+    /// Returns a role's permissions.
     ///
     /// # Errors
-    /// What the server refuses.
+    /// The server rejects the request.
     pub async fn role_get(&self, role: &str) -> Result<AuthRoleGetResponse, Error> {
         let request = AuthRoleGetRequest {
             role: role.to_owned(),
@@ -186,19 +186,19 @@ impl Client {
         self.call(&ROLE_GET, &request).await
     }
 
-    /// The names of all roles.
+    /// Lists all role names.
     ///
     /// # Errors
-    /// What the server refuses.
+    /// The server rejects the request.
     pub async fn role_list(&self) -> Result<AuthRoleListResponse, Error> {
         let request = AuthRoleListRequest {};
         self.call(&ROLE_LIST, &request).await
     }
 
-    /// Deletes a role and takes it away from all users.
+    /// Deletes a role and revokes it from all users.
     ///
     /// # Errors
-    /// What the server refuses.
+    /// The server rejects the request.
     pub async fn role_delete(&self, role: &str) -> Result<AuthRoleDeleteResponse, Error> {
         let request = AuthRoleDeleteRequest {
             role: role.to_owned(),
@@ -206,10 +206,10 @@ impl Client {
         self.call(&ROLE_DELETE, &request).await
     }
 
-    /// Makes a user. Without a password only a client's certificate can be that user.
+    /// Creates a user. A user without a password can only authenticate with a client certificate.
     ///
     /// # Errors
-    /// What the server refuses.
+    /// The server rejects the request.
     pub async fn user_add(
         &self,
         name: &str,
@@ -226,10 +226,10 @@ impl Client {
         self.call(&USER_ADD, &request).await
     }
 
-    /// Lets a role read, write, or both, the keys of a range.
+    /// Grants a role read, write or read-write access to a key range.
     ///
     /// # Errors
-    /// What the server refuses.
+    /// The server rejects the request.
     pub async fn role_grant_permission(
         &self,
         role: &str,
@@ -248,10 +248,10 @@ impl Client {
         self.call(&ROLE_GRANT_PERMISSION, &request).await
     }
 
-    /// Takes a permission away from a role. The range must be one that was granted.
+    /// Revokes a permission from a role. The range must match a granted range exactly.
     ///
     /// # Errors
-    /// What the server refuses.
+    /// The server rejects the request.
     pub async fn role_revoke_permission(
         &self,
         role: &str,

@@ -27,7 +27,7 @@ const INTERMEDIATES_MAX: usize = 8;
 /// Maximum number of signature checks per leaf, so that a peer cannot keep us busy with many similar intermediates.
 const SIGNATURES_MAX: usize = 64;
 
-/// The use of a certificate.
+/// The key usage that a certificate is verified for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     /// Client authentication.
@@ -147,8 +147,8 @@ impl Authorities {
 }
 
 /// Whether `webpki` rejected a leaf because it is a CA certificate. Its validity period has been checked by then.
-pub(crate) fn is_ca_leaf_error(found: &Finding) -> bool {
-    let Err(Error::InvalidCertificate(CertificateError::Other(other))) = found else {
+pub(crate) fn is_ca_leaf_error(result: &Finding) -> bool {
+    let Err(Error::InvalidCertificate(CertificateError::Other(other))) = result else {
         return false;
     };
     matches!(
@@ -297,12 +297,12 @@ mod tests {
         params.not_after = date_time_ymd(2040, 1, 1);
         params.distinguished_name.push(DnType::CommonName, name);
         change(&mut params);
-        let key = KeyPair::generate().expect("a key");
-        let made = match issuer {
+        let key = KeyPair::generate().expect("failed to generate key");
+        let certificate = match issuer {
             Some(issuer) => CertifiedIssuer::signed_by(params, key, issuer),
             None => CertifiedIssuer::self_signed(params, key),
         };
-        made.expect("a certificate")
+        certificate.expect("failed to sign certificate")
     }
 
     /// Verifies a chain that `webpki` has rejected, as of September 2026.
@@ -325,35 +325,35 @@ mod tests {
         let ca = made("ca", None, |_| {});
         let leaf = made("leaf", Some(&ca), |_| {});
         assert_eq!(verify(&ca, &[&leaf], Purpose::Client), Ok(()));
-        let between = made("between", Some(&ca), |_| {});
-        let leaf = made("leaf", Some(&between), |_| {});
-        assert_eq!(verify(&ca, &[&leaf, &between], Purpose::Server), Ok(()));
+        let intermediate = made("between", Some(&ca), |_| {});
+        let leaf = made("leaf", Some(&intermediate), |_| {});
+        assert_eq!(verify(&ca, &[&leaf, &intermediate], Purpose::Server), Ok(()));
         let refused = |error: CertificateError| Err(Error::InvalidCertificate(error));
         let unknown = refused(CertificateError::UnknownIssuer);
         assert_eq!(verify(&ca, &[&leaf], Purpose::Server), unknown);
-        // The same name is not the same authority.
+        // A different CA with the same name is not trusted.
         let other = made("ca", None, |_| {});
-        assert_eq!(verify(&other, &[&leaf, &between], Purpose::Server), unknown);
+        assert_eq!(verify(&other, &[&leaf, &intermediate], Purpose::Server), unknown);
     }
 
     #[test]
     fn ca_leaf_is_rejected_for_any_other_fault() {
         let ca = made("ca", None, |_| {});
-        let look = |root: &Issuer, leaf: &Issuer| verify(root, &[leaf], Purpose::Client);
+        let verify_leaf = |root: &Issuer, leaf: &Issuer| verify(root, &[leaf], Purpose::Client);
         let refused = |error: CertificateError| Err(Error::InvalidCertificate(error));
         let old = made("old", Some(&ca), |params| {
             params.not_after = date_time_ymd(2021, 1, 1);
         });
-        assert_eq!(look(&ca, &old), refused(CertificateError::Expired));
+        assert_eq!(verify_leaf(&ca, &old), refused(CertificateError::Expired));
         let early = made("early", Some(&ca), |params| {
             params.not_before = date_time_ymd(2039, 1, 1);
         });
-        assert_eq!(look(&ca, &early), refused(CertificateError::NotValidYet));
+        assert_eq!(verify_leaf(&ca, &early), refused(CertificateError::NotValidYet));
         let server = made("server", Some(&ca), |params| {
             params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         });
         assert_eq!(
-            look(&ca, &server),
+            verify_leaf(&ca, &server),
             refused(CertificateError::InvalidPurpose)
         );
         let unknown = refused(CertificateError::UnknownIssuer);
@@ -368,19 +368,19 @@ mod tests {
             params.key_usages = vec![KeyUsagePurpose::CrlSign];
         });
         assert_eq!(
-            look(&no_signer, &made("leaf", Some(&no_signer), |_| {})),
+            verify_leaf(&no_signer, &made("leaf", Some(&no_signer), |_| {})),
             unknown
         );
         let no_authority = made("ca", None, |params| params.is_ca = IsCa::ExplicitNoCa);
         let leaf = made("leaf", Some(&no_authority), |_| {});
-        assert_eq!(look(&no_authority, &leaf), unknown);
-        // An authority that may have no other below it.
+        assert_eq!(verify_leaf(&no_authority, &leaf), unknown);
+        // A CA with path length 0 cannot have intermediates.
         let last = made("ca", None, |params| {
             params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         });
-        let between = made("between", Some(&last), |_| {});
-        let leaf = made("leaf", Some(&between), |_| {});
-        assert_eq!(verify(&last, &[&leaf, &between], Purpose::Client), unknown);
-        assert_eq!(look(&last, &made("leaf", Some(&last), |_| {})), Ok(()));
+        let intermediate = made("between", Some(&last), |_| {});
+        let leaf = made("leaf", Some(&intermediate), |_| {});
+        assert_eq!(verify(&last, &[&leaf, &intermediate], Purpose::Client), unknown);
+        assert_eq!(verify_leaf(&last, &made("leaf", Some(&last), |_| {})), Ok(()));
     }
 }

@@ -1,9 +1,8 @@
-//! The client: calls, their time-outs and when they are tried again.
+//! The client handle, with timeouts and retries.
 //!
-//! A call that reads, or that has the same effect twice as once, is *repeatable*: when nobody
-//! serves it now it is sent again, to the next endpoint, until its time runs out. Any other call
-//! is sent again only while it is certain that no server has looked at it; after that the error
-//! goes to the caller, who alone knows whether a second put would be harmful.
+//! Reads and idempotent calls are retried on the next endpoint until they time out. Other calls are retried
+//! only if no server can have processed them. Otherwise the error is returned, because only the caller knows
+//! whether repeating a write is safe.
 //!
 //! Source: v3.7.1 `client/v3/retry.go` and `client/v3/retry_interceptor.go`.
 
@@ -23,39 +22,38 @@ use crate::identity::{Credentials, Identity};
 use crate::pool::Pool;
 use crate::tls::Tls;
 
-/// API version that the client says it speaks.
+/// Value of the `client-api-version` header.
 const API_VERSION: &str = "3.7";
-/// Pause before a call is sent again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// How often a call is sent again with a new token before it is given up.
+/// Maximum number of token refreshes per call.
 pub(crate) const NEW_TOKENS_MAX: u32 = 10;
 
 const AUTHENTICATE: Method<AuthenticateRequest, AuthenticateResponse> =
     Method::new("/etcdserverpb.Auth/Authenticate", Retry::Repeatable);
 
-/// How to reach a cluster.
+/// Client configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Where members listen; see [`Endpoint`] for the forms.
+    /// Member addresses. See [`Endpoint`] for the syntax.
     pub endpoints: Vec<String>,
-    /// How long one attempt to connect may take. Default 2 s.
+    /// Timeout of each connection attempt. Default 2 s.
     pub dial_timeout: Duration,
-    /// Silence after which a connection with open calls is pinged, at least 10 s. Default 10 s.
+    /// Ping interval while calls are in flight, at least 10 s. Default 10 s.
     pub keep_alive_time: Duration,
-    /// How long the answer to a ping may take before the connection counts as dead. Default 6 s.
+    /// The connection is closed if a ping is not acknowledged within this time. Default 6 s.
     pub keep_alive_timeout: Duration,
-    /// Largest request, in bytes. Default 2 MiB.
+    /// Maximum request size in bytes. Default 2 MiB.
     pub request_bytes_max: usize,
-    /// Largest response, in bytes. Default 2,147,483,647.
+    /// Maximum response size in bytes. Default 2,147,483,647.
     pub response_bytes_max: usize,
-    /// How to speak TLS; see [`Tls`] for which endpoints do. Default none.
+    /// TLS configuration. See [`Tls`] for the endpoints it applies to. Default `None`.
     pub tls: Option<Tls>,
-    /// Who the caller is. Default nobody.
+    /// Credentials for authentication. Default `None`.
     pub credentials: Option<Credentials>,
 }
 
 impl Config {
-    /// Defaults for these endpoints.
+    /// Creates the default configuration for `endpoints`.
     pub fn new<S: Into<String>>(endpoints: impl IntoIterator<Item = S>) -> Self {
         Self {
             endpoints: endpoints.into_iter().map(Into::into).collect(),
@@ -70,16 +68,16 @@ impl Config {
     }
 }
 
-/// What becomes of a call that nobody served.
+/// Whether a call is retried when the server is unavailable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Retry {
-    /// Sent again, as a second execution does no harm.
+    /// Always retried, because it is idempotent.
     Repeatable,
-    /// Sent again only if no server has looked at it.
+    /// Retried only if no server has processed it.
     Once,
 }
 
-/// A method that takes a `Q` and answers with an `A`.
+/// A gRPC method with request type `Q` and response type `A`.
 pub(crate) struct Method<Q, A> {
     path: &'static str,
     retry: Retry,
@@ -98,8 +96,7 @@ impl<Q, A> Method<Q, A> {
 
 /// A handle on a cluster. Clones are cheap and share the connections.
 ///
-/// Every method can be cancelled by dropping its future; the server is told, and nothing of the
-/// client is left in between.
+/// Dropping a method's future cancels the call on the server and leaves the client usable.
 #[derive(Clone)]
 pub struct Client {
     pub(crate) pool: Arc<Pool>,
@@ -110,7 +107,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client for these endpoints. It connects with the first call.
+    /// Creates a client. It connects lazily, on the first call.
     ///
     /// # Errors
     /// [`Error::NoEndpoints`] or [`Error::BadEndpoint`].
@@ -141,8 +138,8 @@ impl Client {
         })
     }
 
-    /// The same client with a limit on each call; without it a call waits as long as it takes.
-    /// Streams (watch, keep-alive) have no limit.
+    /// Returns a clone with a per-call timeout. By default calls wait indefinitely. Watch and keep-alive
+    /// streams have no timeout.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self {
@@ -151,7 +148,7 @@ impl Client {
         }
     }
 
-    /// The same client whose calls and streams fail where the member has no leader.
+    /// Returns a clone whose calls and streams fail if the member has no leader.
     #[must_use]
     pub fn with_require_leader(&self) -> Self {
         Self {
@@ -160,8 +157,8 @@ impl Client {
         }
     }
 
-    /// The same client that sends every call again when nobody served it, also those that write.
-    /// For callers whose writes do the same twice as once, such as copying keys.
+    /// Returns a clone that also retries writes when the server is unavailable. Use it only for idempotent
+    /// writes, such as mirroring keys.
     #[must_use]
     pub fn with_repeated_writes(&self) -> Self {
         Self {
@@ -170,11 +167,10 @@ impl Client {
         }
     }
 
-    /// Makes sure now of the token that calls of a user with a password need. Without this it is
-    /// asked for with the first call.
+    /// Fetches an auth token now instead of on the first call.
     ///
     /// # Errors
-    /// What the server refuses: a wrong password, for one.
+    /// The server rejects the request, for example because the password is wrong.
     pub async fn authenticate(&self) -> Result<(), Error> {
         match self.timeout {
             None => self.token().await.map(drop).map_err(Error::from),
@@ -202,7 +198,7 @@ impl Client {
         self.require_leader
     }
 
-    /// One request, one answer, with the rules of [`Retry`].
+    /// Makes a unary call and retries it according to its [`Retry`].
     pub(crate) async fn call<Q: Message, A: Message + Default>(
         &self,
         method: &Method<Q, A>,
@@ -217,7 +213,7 @@ impl Client {
             Ok(Err(status)) if status.code == Code::DEADLINE_EXCEEDED && !status.is_known() => {
                 Err(self.late(method.path, reason))
             }
-            Ok(answer) => Ok(answer?),
+            Ok(response) => Ok(response?),
             Err(_) => Err(self.late(method.path, reason)),
         }
     }
@@ -234,18 +230,18 @@ impl Client {
         &self,
         method: &Method<Q, A>,
         request: &Q,
-        reason: &mut Option<String>,
+        last_error: &mut Option<String>,
     ) -> Result<A, Status> {
-        let mut new_tokens = 0;
+        let mut refreshes = 0;
         loop {
-            let token = self.token_saying(reason).await?;
+            let token = self.token_saying(last_error).await?;
             let headers = self.headers(token.as_ref());
-            let status = match self.attempts_as(&headers, method, request, reason).await {
-                Ok(answer) => return Ok(answer),
+            let status = match self.attempts_as(&headers, method, request, last_error).await {
+                Ok(response) => return Ok(response),
                 Err(status) => status,
             };
-            new_tokens += 1;
-            if new_tokens > NEW_TOKENS_MAX || !self.is_worth_another(token.as_ref(), &status).await
+            refreshes += 1;
+            if refreshes > NEW_TOKENS_MAX || !self.is_worth_another(token.as_ref(), &status).await
             {
                 return Err(status);
             }
@@ -253,32 +249,31 @@ impl Client {
         }
     }
 
-    /// The same with these headers, whatever they say about the caller.
     async fn attempts_as<Q: Message, A: Message + Default>(
         &self,
         headers: &HeaderMap,
         method: &Method<Q, A>,
         request: &Q,
-        reason: &mut Option<String>,
+        last_error: &mut Option<String>,
     ) -> Result<A, Status> {
         loop {
-            let lent = self.pool.lend(reason).await;
-            let failure = match lent.connection.unary(method.path, headers, request).await {
-                Ok(answer) => return Ok(answer),
+            let pooled = self.pool.lend(last_error).await;
+            let failure = match pooled.connection.unary(method.path, headers, request).await {
+                Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
-            let (again, status) = match failure {
+            let (should_retry, status) = match failure {
                 Failure::NotSent(status) => (true, status),
                 Failure::Answered(status) => (self.is_retried(method.retry, &status), status),
             };
             if status.code == Code::UNAVAILABLE {
-                // The server may be going away even if it said so politely.
-                self.pool.discard(&lent).await;
+                // Even if the connection still works, the server may be shutting down.
+                self.pool.discard(&pooled).await;
             }
-            if !again {
+            if !should_retry {
                 return Err(status);
             }
-            *reason = Some(status.to_string());
+            *last_error = Some(status.to_string());
             sleep(RETRY_PAUSE).await;
         }
     }
@@ -288,33 +283,32 @@ impl Client {
         if status.message == NOT_FOR_LEARNER && self.pool.len() > 1 {
             return true;
         }
-        let is_untouched = status.message == NO_CONNECTION;
-        let repeatable = retry == Retry::Repeatable || self.repeats_all || is_untouched;
+        let is_unprocessed = status.message == NO_CONNECTION;
+        let repeatable = retry == Retry::Repeatable || self.repeats_all || is_unprocessed;
         repeatable && status.code == Code::UNAVAILABLE
     }
 
-    /// The token for the next call; none if it needs none.
+    /// Returns the auth token for the next call, or `None` if none is needed.
     pub(crate) async fn token(&self) -> Result<Option<HeaderValue>, Status> {
         self.token_saying(&mut None).await
     }
 
     async fn token_saying(
         &self,
-        reason: &mut Option<String>,
+        last_error: &mut Option<String>,
     ) -> Result<Option<HeaderValue>, Status> {
-        let buy = async |user: &str, password: &str| {
+        let fetch_token = async |user: &str, password: &str| {
             let request = AuthenticateRequest {
                 name: user.to_owned(),
                 password: password.to_owned(),
             };
             let headers = self.headers(None);
-            let answer = self.attempts_as(&headers, &AUTHENTICATE, &request, reason);
-            answer.await.map(|answer| answer.token)
+            let response = self.attempts_as(&headers, &AUTHENTICATE, &request, last_error);
+            response.await.map(|response| response.token)
         };
-        self.identity.token(buy).await
+        self.identity.token(fetch_token).await
     }
 
-    /// Whether a call or stream that was refused may be accepted with a new token.
     pub(crate) async fn is_worth_another(
         &self,
         used: Option<&HeaderValue>,
@@ -323,7 +317,7 @@ impl Client {
         self.identity.is_worth_another(used, &status.message).await
     }
 
-    /// Opens a stream with a first request. It is tried on the endpoints until one takes it.
+    /// Opens a stream and sends the first request, trying endpoints until one accepts it.
     pub(crate) async fn open<Q: Message, A>(
         &self,
         method: &Method<Q, A>,
@@ -332,7 +326,7 @@ impl Client {
         self.start(method, first, false).await
     }
 
-    /// The same; with `last` no request follows.
+    /// With `last`, half-closes the stream after the first request.
     async fn start<Q: Message, A>(
         &self,
         method: &Method<Q, A>,
@@ -343,11 +337,11 @@ impl Client {
         let headers = self.headers(token.as_ref());
         let mut reason = None;
         loop {
-            let lent = self.pool.lend(&mut reason).await;
-            let mut call = match lent.connection.start(method.path, &headers).await {
+            let pooled = self.pool.lend(&mut reason).await;
+            let mut call = match pooled.connection.start(method.path, &headers).await {
                 Ok(call) => call,
                 Err(Failure::NotSent(_)) => {
-                    self.pool.discard(&lent).await;
+                    self.pool.discard(&pooled).await;
                     sleep(RETRY_PAUSE).await;
                     continue;
                 }
@@ -359,14 +353,14 @@ impl Client {
         }
     }
 
-    /// Opens a stream of answers to one request and waits for the first; none if it ends without.
-    /// Until then nothing was handed out, so that everything may be tried again.
+    /// Opens a server stream and waits for its first response, if any. Retrying is safe until then, because
+    /// the caller has received nothing.
     pub(crate) async fn open_answered<Q: Message, A: Message + Default>(
         &self,
         method: &Method<Q, A>,
         request: &Q,
     ) -> Result<(Call, Option<A>), Error> {
-        let mut new_tokens = 0;
+        let mut refreshes = 0;
         loop {
             let mut call = self.start(method, request, true).await?;
             let status = match call.receive::<A>().await {
@@ -374,9 +368,9 @@ impl Client {
                 Err(failure) => failure.into_status(),
             };
             if status.code != Code::UNAVAILABLE || method.retry == Retry::Once {
-                new_tokens += 1;
+                refreshes += 1;
                 let used = call.token.as_ref();
-                if new_tokens > NEW_TOKENS_MAX || !self.is_worth_another(used, &status).await {
+                if refreshes > NEW_TOKENS_MAX || !self.is_worth_another(used, &status).await {
                     return Err(status.into());
                 }
             }
@@ -394,7 +388,7 @@ impl Client {
             headers.insert("hasleader", HeaderValue::from_static("true"));
         }
         if let Some(timeout) = self.timeout {
-            // At most eight digits are allowed: milliseconds last for a day.
+            // gRPC allows eight digits, which is about a day in milliseconds.
             let milliseconds = timeout.as_millis().clamp(1, 99_999_999);
             if let Ok(value) = HeaderValue::from_str(&format!("{milliseconds}m")) {
                 headers.insert("grpc-timeout", value);

@@ -1,11 +1,10 @@
-//! One HTTP/2 connection to one member, and calls on it.
+//! gRPC calls over one HTTP/2 connection. Nothing here is specific to etcd.
 //!
-//! A gRPC call is a POST whose body is a run of frames: one byte (0: not compressed), the length
-//! in four bytes, the message. The answer has the same form and ends with trailers that bear
-//! `grpc-status`. This file knows that and nothing about etcd.
+//! A call is a POST whose body is a sequence of frames: a compression flag (1 byte), the length (4 bytes) and
+//! the message. The response has the same format and ends with a `grpc-status` trailer.
 //!
-//! A connection is found dead in two ways: its socket fails, or a ping stays unanswered. Pings are
-//! sent only while calls are open, as servers punish the others.
+//! A connection is dead when its socket fails or a ping times out. Pings are sent only while calls are in
+//! flight, because servers disconnect idle clients that ping.
 
 use std::io;
 use std::sync::Arc;
@@ -27,40 +26,31 @@ use crate::endpoint::{Address, Endpoint};
 use crate::error::{Code, Error, Status};
 use crate::tls::{Tls, TlsOptions};
 
-/// Bytes before each message: a flag for compression, and the length.
+/// Compression flag and message length.
 const FRAME_HEAD_BYTES: usize = 5;
-/// Window of a stream and of the connection, in bytes.
+/// Flow control window of each stream and of the connection.
 const WINDOW_BYTES: u32 = 4 << 20;
-/// Largest header block taken from a server, in bytes.
 const HEADER_LIST_BYTES_MAX: u32 = 1 << 20;
-/// Shortest time between two pings: servers end connections that ping more often than every 5 s.
+/// Servers close connections that ping more often than every 5 s.
 const PING_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
-/// A server that was silent for this long is asked by TCP whether it is there, and again after as long. This also keeps
-/// NATs from forgetting connections that only watch.
+/// TCP keepalive idle time and probe interval. Also keeps NAT entries of idle watch connections alive.
 /// Source: Go 1.26 `net/dial.go`, the defaults of official clients.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
-/// Such questions without an answer that end a connection.
+/// Number of unanswered probes before the connection is closed.
 const TCP_KEEPALIVE_PROBES: u32 = 9;
 
-/// What a connection has to know beside its endpoint.
+/// The per-connection part of the client configuration.
 #[derive(Clone, Debug)]
 pub(crate) struct Limits {
-    /// How long to wait for the connection.
     pub(crate) dial_timeout: Duration,
-    /// How long a connection may be silent before a ping.
     pub(crate) keep_alive_time: Duration,
-    /// How long to wait for the answer to a ping.
     pub(crate) keep_alive_timeout: Duration,
-    /// Largest request, in bytes.
     pub(crate) request_bytes_max: usize,
-    /// Largest response, in bytes.
     pub(crate) response_bytes_max: usize,
-    /// How to speak TLS, with endpoints that do.
     pub(crate) tls: Option<Tls>,
 }
 
-/// Lets a connection end when the server's host is gone.
 fn keep_alive(socket: &TcpStream) -> io::Result<()> {
     sockopt::set_tcp_keepidle(socket, TCP_KEEPALIVE)?;
     sockopt::set_tcp_keepintvl(socket, TCP_KEEPALIVE)?;
@@ -69,15 +59,13 @@ fn keep_alive(socket: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// How a call failed.
 pub(crate) enum Failure {
-    /// The request never left, or the server says that it did not look at it.
+    /// The request was never sent, or the server guarantees that it did not process it.
     NotSent(Status),
-    /// Anything else: the request may have been executed.
     Answered(Status),
 }
 
-/// One connection. Clones share it; it closes with the last one.
+/// Clones share the connection, which closes when the last one is dropped.
 #[derive(Clone)]
 pub(crate) struct Connection {
     sender: SendRequest<Bytes>,
@@ -87,7 +75,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Connects, within the dial time-out.
+    /// Connects within the dial timeout.
     pub(crate) async fn open(
         endpoint: &Arc<Endpoint>,
         limits: &Arc<Limits>,
@@ -109,11 +97,10 @@ impl Connection {
         match timeout(limits.dial_timeout, opened).await {
             Ok(Ok(connection)) => Ok(connection),
             Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err(format!("no connection within {:?}", limits.dial_timeout)),
+            Err(_) => Err(format!("connection timed out after {:?}", limits.dial_timeout)),
         }
     }
 
-    /// Speaks TLS on the socket if the endpoint wants it.
     async fn secure<S>(
         socket: S,
         endpoint: &Arc<Endpoint>,
@@ -133,7 +120,7 @@ impl Connection {
         let handshake = TlsConnector::from(tls.config()).connect(name, socket);
         let failed = |error| io::Error::other(format!("authentication handshake failed: {error}"));
         let secured = handshake.await.map_err(failed)?;
-        // Some servers choose no protocol; they speak the one that was offered.
+        // Some servers select no ALPN protocol but still speak HTTP/2.
         Self::on_socket(secured, endpoint, limits).await
     }
 
@@ -167,7 +154,7 @@ impl Connection {
         })
     }
 
-    /// Opens a call with the given headers beside the usual ones.
+    /// Starts a call, adding `headers` to the standard gRPC headers.
     pub(crate) async fn start(
         &self,
         path: &'static str,
@@ -200,7 +187,6 @@ impl Connection {
         })
     }
 
-    /// One request, one answer.
     pub(crate) async fn unary<A: Message + Default>(
         &self,
         path: &'static str,
@@ -209,20 +195,19 @@ impl Connection {
     ) -> Result<A, Failure> {
         let mut call = self.start(path, headers).await?;
         call.begin(request, true)?;
-        let answer = call.receive().await?;
-        let missing = || Failure::Answered(Status::new(Code::INTERNAL, "no message in the answer"));
-        let answer = answer.ok_or_else(missing)?;
-        // The status follows the message; an error there overrules it.
+        let response = call.receive().await?;
+        let missing = || Failure::Answered(Status::new(Code::INTERNAL, "unary response has no message"));
+        let response = response.ok_or_else(missing)?;
+        // An error in the trailers overrides the message.
         match call.receive::<A>().await? {
-            None => Ok(answer),
+            None => Ok(response),
             Some(_) => {
-                let status = Status::new(Code::INTERNAL, "two messages in the answer");
+                let status = Status::new(Code::INTERNAL, "unary response has more than one message");
                 Err(Failure::Answered(status))
             }
         }
     }
 
-    /// Whether both are handles of one connection.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.open_calls, &other.open_calls)
     }
@@ -236,7 +221,7 @@ impl Connection {
 
     fn broken(&self, error: &h2::Error) -> Failure {
         let status = self.unavailable(&error.to_string());
-        // The server promises that a refused stream was not looked at.
+        // `REFUSED_STREAM` guarantees that the server did not process the request.
         if error.reason() == Some(h2::Reason::REFUSED_STREAM) {
             return Failure::NotSent(status);
         }
@@ -244,7 +229,7 @@ impl Connection {
     }
 }
 
-/// Moves the bytes of a connection until it ends or stays silent for too long.
+/// Drives the connection's I/O until it closes or a ping times out.
 async fn drive<S>(
     mut connection: H2Connection<S, Bytes>,
     limits: Arc<Limits>,
@@ -253,7 +238,7 @@ async fn drive<S>(
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let Some(mut pings) = connection.ping_pong() else {
-        // How it ended is seen by the calls on it.
+        // Calls on the connection report the error.
         let _ = connection.await;
         return;
     };
@@ -275,22 +260,21 @@ async fn drive<S>(
     }
 }
 
-/// Where the answer to a call stands.
 enum Answer {
     Awaited(ResponseFuture),
     Body(RecvStream),
-    /// Trailers have come; none is a success.
+    /// Trailers have arrived. `None` means success.
     Over(Option<Status>),
 }
 
-/// One call: requests out, responses in. Dropping it takes the call back.
+/// A call in flight. Dropping it cancels the call.
 pub(crate) struct Call {
     send: SendStream<Bytes>,
     answer: Answer,
-    /// Bytes that came and are not yet a whole message.
+    /// Received bytes that do not form a complete message yet.
     buffer: BytesMut,
     connection: Connection,
-    /// Token that it was opened with, for when it is refused.
+    /// The auth token that the call was sent with, so that it can be invalidated if rejected.
     pub(crate) token: Option<HeaderValue>,
 }
 
@@ -304,8 +288,8 @@ impl Drop for Call {
 }
 
 impl Call {
-    /// Sends the first message. A server that does not know the method answers and ends the stream
-    /// before it has read anything: nothing can be sent then, and the answer says why.
+    /// A server that does not know the method may close the stream before reading anything. The send error is
+    /// ignored in that case, because the response has the real status.
     pub(crate) fn begin(&mut self, message: &impl Message, last: bool) -> Result<(), Failure> {
         match self.send_frame(message, last) {
             Err(Failure::Answered(status)) if status.code == Code::UNAVAILABLE => Ok(()),
@@ -318,12 +302,12 @@ impl Call {
         self.send_frame(message, false)
     }
 
-    /// Sends one message; after the last one the stream takes no more.
+    /// With `last`, half-closes the stream after the message.
     fn send_frame(&mut self, message: &impl Message, last: bool) -> Result<(), Failure> {
         self.send_encoded(&message.encode_to_vec(), last)
     }
 
-    /// Tells the server that no more requests follow. A failure shows in the answer.
+    /// Tells the server that no more requests follow. Errors surface in the response.
     pub(crate) fn finish(&mut self) {
         let _ = self.send.send_data(Bytes::new(), true);
     }
@@ -346,8 +330,7 @@ impl Call {
         sent.map_err(|error| self.connection.broken(&error))
     }
 
-    /// The next response; none at a good end. Nothing is lost when the future is dropped: what
-    /// has arrived stays in the call.
+    /// Returns the next response, or `None` if the stream ended successfully. Cancel safe.
     pub(crate) async fn receive<A: Message + Default>(&mut self) -> Result<Option<A>, Failure> {
         let decoded = self.receive_encoded().await?.map(A::decode).transpose();
         decoded.map_err(|error| Failure::Answered(Status::new(Code::INTERNAL, error.to_string())))
@@ -362,8 +345,8 @@ impl Call {
                 Answer::Over(None) => return Ok(None),
                 Answer::Over(Some(status)) => return Err(Failure::Answered(status.clone())),
                 Answer::Awaited(response) => {
-                    let answered = response.await;
-                    let (head, body) = answered
+                    let result = response.await;
+                    let (head, body) = result
                         .map_err(|error| self.connection.broken(&error))?
                         .into_parts();
                     self.answer = match trailing_status(&head.headers) {
@@ -378,7 +361,7 @@ impl Call {
                 Answer::Body(body) => match body.data().await {
                     Some(chunk) => {
                         let chunk = chunk.map_err(|error| self.connection.broken(&error))?;
-                        // It fails only when the stream is over, which the next turn sees.
+                        // Fails only if the stream has ended, which the next iteration detects.
                         let _ = body.flow_control().release_capacity(chunk.len());
                         self.buffer.extend_from_slice(&chunk);
                     }
@@ -387,7 +370,7 @@ impl Call {
                         let trailers = trailers.map_err(|error| self.connection.broken(&error))?;
                         let end = trailers.as_ref().and_then(trailing_status);
                         let missing =
-                            || Some(self.connection.unavailable("the answer has no status"));
+                            || Some(self.connection.unavailable("response has no grpc-status"));
                         self.answer = Answer::Over(end.unwrap_or_else(missing));
                     }
                 },
@@ -402,7 +385,7 @@ impl Call {
         let [compressed, length @ ..] = *head;
         let length = u32::from_be_bytes(length) as usize;
         if compressed != 0 {
-            let status = Status::new(Code::INTERNAL, "the answer is compressed");
+            let status = Status::new(Code::INTERNAL, "compressed responses are not supported");
             return Err(Failure::Answered(status));
         }
         let limit = self.connection.limits.response_bytes_max;
@@ -422,7 +405,6 @@ impl Call {
 }
 
 impl Failure {
-    /// The status, whatever became of the request.
     pub(crate) fn into_status(self) -> Status {
         match self {
             Failure::NotSent(status) | Failure::Answered(status) => status,
@@ -436,7 +418,7 @@ impl From<Failure> for Error {
     }
 }
 
-/// The status in headers or trailers: none when there is none, some(none) for a success.
+/// Returns `None` if there is no `grpc-status`, and `Some(None)` for success.
 fn trailing_status(headers: &HeaderMap) -> Option<Option<Status>> {
     let code = headers.get("grpc-status")?.to_str().ok()?.parse().ok()?;
     if code == Code::OK.0 {
@@ -448,7 +430,6 @@ fn trailing_status(headers: &HeaderMap) -> Option<Option<Status>> {
     Some(Some(Status::new(Code(code), decode_percent(message))))
 }
 
-/// Bytes outside printable ASCII travel as `%` and two hex digits.
 fn decode_percent(text: &[u8]) -> String {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text;

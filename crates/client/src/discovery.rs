@@ -1,12 +1,12 @@
-//! Endpoints from the name service: SRV records of a domain.
+//! Endpoint discovery through DNS SRV records.
 //!
-//! A domain tells where its members listen with `_etcd-client-ssl._tcp` and, in plain text,
-//! `_etcd-client._tcp`; a suffix tells clusters of one domain apart. The resolver of the system
-//! has no call for such records, so they are asked for here, by the rules of Go's resolver, which
-//! official servers and tools have: search list and options of `/etc/resolv.conf` included.
+//! A domain advertises its members under `_etcd-client-ssl._tcp` (TLS) and `_etcd-client._tcp` (plaintext).
+//! An optional suffix distinguishes clusters in one domain. `getaddrinfo` cannot look up SRV records, so this
+//! module sends the queries itself. It follows Go's resolver, which etcd uses, including the search list and
+//! options in `/etc/resolv.conf`.
 //!
-//! Why no library: `hickory-resolver` refuses a configuration without name servers or with an odd
-//! search list, knows no `rotate` and no `use-vc`, and brings 78 packages.
+//! `hickory-resolver` is not used: it rejects configurations with no name servers or an unusual search list,
+//! supports neither `rotate` nor `use-vc`, and adds 78 packages.
 //!
 //! Source: v3.7.1 `client/pkg/srv/srv.go`, `GetClient`.
 
@@ -21,34 +21,32 @@ use configuration::Configuration;
 use lookup::look_up;
 use message::{PTR, SRV, Service, name};
 
-/// Where the system keeps names of its own.
 const HOSTS: &str = "/etc/hosts";
 
-/// The client endpoints that a domain announces, those with TLS first, each kind in order of
-/// priority. `suffix` tells clusters of one domain apart; empty for none.
+/// Returns the client endpoints that a domain advertises: TLS endpoints first, each group sorted by priority.
+/// `suffix` selects one of several clusters in the domain and may be empty.
 ///
 /// # Errors
-/// [`Error::Discovery`] when neither kind can be looked up.
+/// [`Error::Discovery`] if both the TLS and the plaintext lookup fail.
 pub async fn discover(domain: &str, suffix: &str) -> Result<Vec<String>, Error> {
     discover_with(&Configuration::of_system(), domain, suffix).await
 }
 
-/// The hosts and ports that the SRV records of a name (`_service._tcp.domain`) give, in order of
-/// priority. A name without a point at its end is looked for in the domains that the system searches, too.
+/// Returns the hosts and ports in the SRV records of `_service._tcp.domain`, sorted by priority. The system's
+/// search list applies to names without a trailing dot.
 ///
 /// # Errors
-/// [`Error::Discovery`] when there are none or nobody answers.
+/// [`Error::Discovery`] if there are no records or no name server responds.
 pub async fn look_up_service(name: &str) -> Result<Vec<(String, u16)>, Error> {
     let services = look_up_services(&Configuration::of_system(), name).await;
     let services = services.map_err(Error::Discovery)?.into_iter();
     Ok(services.map(|it| (it.target, it.port)).collect())
 }
 
-/// The names of an address: those in the system's file of hosts, or those that the name service knows. None ends with a
-/// point.
+/// Returns the host names of an address, without trailing dots, from `/etc/hosts` or else from reverse DNS.
 ///
 /// # Errors
-/// [`Error::Discovery`] when there are none or nobody answers.
+/// [`Error::Discovery`] if there are no records or no name server responds.
 ///
 /// Source: Go `net`, `Resolver.LookupAddr`.
 pub async fn look_up_address(address: IpAddr) -> Result<Vec<String>, Error> {
@@ -57,7 +55,7 @@ pub async fn look_up_address(address: IpAddr) -> Result<Vec<String>, Error> {
     if !local.is_empty() {
         return Ok(local);
     }
-    let read = |answer: &[u8], data| Some(name(answer, data)?.0);
+    let read = |response: &[u8], data| Some(name(response, data)?.0);
     let names = look_up(&Configuration::of_system(), &reverse(address), PTR, read).await;
     let names = names.map_err(Error::Discovery)?;
     let bare = names
@@ -66,7 +64,6 @@ pub async fn look_up_address(address: IpAddr) -> Result<Vec<String>, Error> {
     Ok(bare.collect())
 }
 
-/// The names that a file of hosts gives an address.
 fn names_in(hosts: &str, address: IpAddr) -> Vec<String> {
     let lines = hosts.lines().filter_map(|line| {
         let mut words = line.split('#').next()?.split_whitespace();
@@ -76,7 +73,6 @@ fn names_in(hosts: &str, address: IpAddr) -> Vec<String> {
     lines.flatten().map(str::to_owned).collect()
 }
 
-/// The whole name below which the names of an address are to be found.
 fn reverse(address: IpAddr) -> String {
     match address {
         IpAddr::V4(address) => {
@@ -116,7 +112,7 @@ async fn discover_with(
     Ok(endpoints)
 }
 
-/// The services of a name in order of priority, or whom that was asked and what went wrong.
+/// Returns the records sorted by priority.
 async fn look_up_services(
     configuration: &Configuration,
     name: &str,
@@ -143,23 +139,23 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build();
-        runtime.expect("a runtime").block_on(async {
-            let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a socket");
-            let server = socket.local_addr().expect("its address");
+        runtime.expect("failed to build runtime").block_on(async {
+            let socket = UdpSocket::bind("127.0.0.1:0").await.expect("failed to set up socket");
+            let server = socket.local_addr().expect("socket is bound");
             let serve = async {
-                let mut question = [0; 512];
+                let mut query = [0; 512];
                 loop {
-                    let (length, from) = socket.recv_from(&mut question).await.expect("a question");
-                    let question = &question[..length];
-                    let secure = question.windows(3).any(|bytes| bytes == b"ssl");
+                    let (length, from) = socket.recv_from(&mut query).await.expect("failed to read query");
+                    let query = &query[..length];
+                    let secure = query.windows(3).any(|bytes| bytes == b"ssl");
                     let records = match secure {
                         true => &[][..],
                         false => &[(2, 0, 2379, "late"), (1, 1, 1, "b"), (1, 9, 2, "a")],
                     };
                     socket
-                        .send_to(&answer(question, records), from)
+                        .send_to(&answer(query, records), from)
                         .await
-                        .expect("an answer");
+                        .expect("failed to respond");
                 }
             };
             let ask = async {
@@ -184,8 +180,8 @@ mod tests {
 
     #[test]
     fn an_address_has_names() {
-        let v4 = "10.0.0.1".parse().expect("an address");
-        let v6 = "2001:db8::1".parse().expect("an address");
+        let v4 = "10.0.0.1".parse().expect("valid address");
+        let v6 = "2001:db8::1".parse().expect("valid address");
         let hosts = "127.0.0.1 localhost\n10.0.0.1 a a.example # b\n#10.0.0.1 c\n2001:DB8::1 d";
         assert_eq!(names_in(hosts, v4), ["a", "a.example"]);
         assert_eq!(names_in(hosts, v6), ["d"]);

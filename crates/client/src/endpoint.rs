@@ -1,4 +1,4 @@
-//! Where a member listens, as a user writes it.
+//! Parses client endpoints.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,11 +8,10 @@ use kvorum_proto::list;
 
 use crate::error::Error;
 
-/// Port of the client API when an endpoint names none.
 const DEFAULT_PORT: u16 = 2379;
 
 /// One member's client address: `host:port`, `http://host:port`, `unix:path` or `unix:///path`, and
-/// with TLS `https://host:port` or `unixs:path`. Blanks and quotes around it do not count.
+/// with TLS `https://host:port` or `unixs:path`. Surrounding whitespace and quotes are ignored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
     text: String,
@@ -22,23 +21,20 @@ pub struct Endpoint {
     security: Security,
 }
 
-/// Whether to speak TLS.
+/// Whether an endpoint uses TLS.
 ///
 /// Source: v3.7.1 `client/v3/internal/endpoint/endpoint.go`, `schemeToCredsRequirement`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Security {
-    /// Always.
     Required,
-    /// Never.
     Plain,
-    /// If the client has a configuration for it.
+    /// Uses TLS if the client has a TLS configuration.
     Optional,
 }
 
-/// What to connect to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Address {
-    /// Host as the resolver of the system takes it, and port.
+    /// Host, in the form that the system resolver accepts, and port.
     Tcp(String, u16),
     /// Path of a unix socket.
     Unix(String),
@@ -57,19 +53,18 @@ impl Endpoint {
         &self.address
     }
 
-    /// Whether to speak TLS, given whether the client has a configuration for it.
-    pub(crate) fn is_secure(&self, configured: bool) -> bool {
+    pub(crate) fn is_secure(&self, has_tls_config: bool) -> bool {
         match self.security {
             Security::Required => true,
             Security::Plain => false,
-            Security::Optional => configured,
+            Security::Optional => has_tls_config,
         }
     }
 
-    /// The host, or the last part of a socket's path: what the server's certificate has to name.
+    /// The name to verify in the server's certificate: the host, or the socket's file name.
     pub(crate) fn host(&self) -> &str {
         match &self.address {
-            // The zone of an address is this machine's own affair.
+            // An IPv6 zone only has meaning on this machine.
             Address::Tcp(host, _) => host.split('%').next().unwrap_or(host),
             Address::Unix(path) => path.rsplit('/').next().unwrap_or(path),
         }
@@ -113,7 +108,7 @@ impl FromStr for Endpoint {
             });
         }
         let authority = rest.split('/').next().unwrap_or_default();
-        // As official clients, this one knows users by other means than their names in a URL.
+        // Like official clients, ignore the URL's userinfo.
         let named = authority.rsplit_once('@').filter(|_| !scheme.is_empty());
         let authority = named.map_or(authority, |(_, authority)| authority);
         let authority = Authority::parse(authority).map_err(|reason| refuse(&reason))?;
@@ -152,7 +147,7 @@ fn split_scheme(text: &str) -> (&str, &str) {
         .unwrap_or(("", text))
 }
 
-/// The host and port as requests name them: without a zone.
+/// Formats `host:port` without the IPv6 zone.
 fn header(host: &str, port: u16) -> String {
     let host = host.split('%').next().unwrap_or(host);
     if host.contains(':') {

@@ -1,10 +1,10 @@
-//! What can go wrong in a call, in the words that users of etcd know.
+//! Client errors, worded as in etcd's client.
 
 use std::fmt;
 
 use kvorum_proto::etcdserverpb::WatchResponse;
 
-/// Texts that every client of etcd recognises and shows without the gRPC code.
+/// Messages that etcd clients recognize and print without the gRPC code.
 ///
 /// Source: v3.7.1 `api/v3rpc/rpctypes/error.go`, `errStringToError`.
 const KNOWN_TEXTS: [&str; 63] = [
@@ -73,28 +73,24 @@ const KNOWN_TEXTS: [&str; 63] = [
     "etcdserver: context deadline exceeded",
 ];
 
-/// Text with which a member says that it knows no leader.
 pub(crate) const NO_LEADER: &str = "etcdserver: no leader";
-/// Text of a call with a token that the member does not know.
 pub(crate) const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
-/// Text of a call with a token from before the newest change of users and roles.
+/// The token predates the latest change to users or roles.
 pub(crate) const OLD_AUTH_REVISION: &str = "etcdserver: revision of auth store is old";
-/// Text of a call without a token where one is needed.
+/// Authentication is enabled, but the call had no token.
 pub(crate) const NO_USER: &str = "etcdserver: user name is empty";
-/// Text of a member that knows nobody by name.
 pub(crate) const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
-/// Text of a call that a learner does not serve.
 pub(crate) const NOT_FOR_LEARNER: &str = "etcdserver: rpc not supported for learner";
-/// What a member says that has not found its cluster yet: nothing was carried out, so even a write may be repeated.
+/// Sent by a member that has not found its cluster yet. Nothing was executed, so even writes can be retried.
 /// Source: v3.7.1 `client/v3/retry.go`, `isSafeRetryMutableRPC`.
 pub(crate) const NO_CONNECTION: &str = "there is no connection available";
 
-/// The answer of a server, or of the connection to it, that is not a success.
+/// A gRPC error from the server or the transport.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     /// gRPC code.
     pub code: Code,
-    /// What the server says.
+    /// Error message.
     pub message: String,
 }
 
@@ -106,7 +102,7 @@ impl Status {
         }
     }
 
-    /// Whether the text is one of etcd's own and so says all without the code.
+    /// Whether this is one of etcd's well-known errors, which are printed without the code.
     pub fn is_known(&self) -> bool {
         KNOWN_TEXTS.contains(&self.message.as_str())
     }
@@ -127,7 +123,7 @@ impl std::error::Error for Status {}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Code(pub u32);
 
-/// Names as they are written in error texts, by number.
+/// Indexed by code.
 const CODE_NAMES: [&str; 17] = [
     "OK",
     "Canceled",
@@ -151,25 +147,25 @@ const CODE_NAMES: [&str; 17] = [
 impl Code {
     /// Success.
     pub const OK: Code = Code(0);
-    /// The caller took the call back.
+    /// The caller canceled the call.
     pub const CANCELED: Code = Code(1);
-    /// An error outside the table of codes.
+    /// No other code applies.
     pub const UNKNOWN: Code = Code(2);
-    /// The time of the call ran out.
+    /// The call timed out.
     pub const DEADLINE_EXCEEDED: Code = Code(4);
-    /// There is no such thing.
+    /// The requested entity does not exist.
     pub const NOT_FOUND: Code = Code(5);
-    /// The caller may not do this.
+    /// The caller lacks permission.
     pub const PERMISSION_DENIED: Code = Code(7);
     /// A limit was exceeded.
     pub const RESOURCE_EXHAUSTED: Code = Code(8);
-    /// The state of the cluster forbids it.
+    /// The cluster's state does not allow the operation.
     pub const FAILED_PRECONDITION: Code = Code(9);
-    /// The other side broke a rule of the protocol.
+    /// An internal error or protocol violation.
     pub const INTERNAL: Code = Code(13);
-    /// Nobody serves the call now.
+    /// The service is temporarily unavailable.
     pub const UNAVAILABLE: Code = Code(14);
-    /// The server does not know who the caller is.
+    /// The caller has no valid credentials.
     pub const UNAUTHENTICATED: Code = Code(16);
 }
 
@@ -182,63 +178,63 @@ impl fmt::Display for Code {
     }
 }
 
-/// Why a call of this library brought no result.
+/// An error returned by the client.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum Error {
-    /// The server refused, or the connection broke after the request was sent.
+    /// The server rejected the request, or the connection broke after it was sent.
     #[error(transparent)]
     Status(Status),
-    /// The time given to the call ran out.
+    /// The call timed out.
     #[error("context deadline exceeded")]
     DeadlineExceeded {
         /// The method that was called, as `/package.Service/Method`.
         method: &'static str,
         /// The endpoints that were tried, separated by commas.
         endpoints: String,
-        /// Why no endpoint could be reached; none when one was and did not answer.
+        /// The last connection error, or `None` if an endpoint was reached but did not respond.
         reason: Option<String>,
     },
     /// The list of endpoints is empty.
     #[error("etcdclient: no available endpoints")]
     NoEndpoints,
-    /// An endpoint cannot be understood.
+    /// An endpoint cannot be parsed.
     #[error("endpoint {endpoint:?}: {reason}")]
     BadEndpoint {
-        /// As it was given.
+        /// The endpoint as configured.
         endpoint: String,
-        /// What is wrong with it.
+        /// Why it is invalid.
         reason: String,
     },
-    /// TLS cannot be set up: a file that cannot be used, or a certificate without its key.
+    /// The TLS configuration is invalid: an unusable file, or a certificate without a key.
     #[error("{0}")]
     Tls(String),
-    /// A page cannot be had.
+    /// An HTTP request failed.
     #[error("{url}: {reason}")]
     Page {
-        /// Where it should be.
+        /// The requested URL.
         url: String,
-        /// Why it is not to be had.
+        /// Why the request failed.
         reason: String,
     },
-    /// The name service knows no servers.
+    /// A DNS lookup failed.
     #[error("{0}")]
     Discovery(String),
-    /// The server ended a watch; the response says why and carries the compacted revision.
+    /// The server canceled a watch. The response has the reason and the compact revision.
     #[error("{}", watch_canceled(.0))]
     WatchCanceled(Box<WatchResponse>),
-    /// The lease of a session ended while a lock or an election was waited for.
+    /// The session's lease expired while waiting for a lock or an election.
     #[error("mutex: session is expired")]
     SessionExpired,
-    /// Proclaim by somebody who does not lead.
+    /// `proclaim` was called by a candidate that is not the leader.
     #[error("election: not leader")]
     NotLeader,
-    /// A server answered with a message that breaks the rules of the protocol.
-    #[error("the server's answer breaks the protocol: {0}")]
+    /// The server's response violates the protocol.
+    #[error("invalid response from server: {0}")]
     Protocol(&'static str),
 }
 
 impl Error {
-    /// The status in it, if a server answered with one.
+    /// Returns the gRPC status, if any.
     pub fn status(&self) -> Option<&Status> {
         match self {
             Error::Status(status) => Some(status),
@@ -246,7 +242,7 @@ impl Error {
         }
     }
 
-    /// Whether the server refused with this text.
+    /// Whether this is a gRPC status with exactly this message.
     pub fn says(&self, text: &str) -> bool {
         self.status().is_some_and(|status| status.message == text)
     }
@@ -258,7 +254,7 @@ impl From<Status> for Error {
     }
 }
 
-/// The text of a cancelled watch; of one that never was it is the reason as it came.
+/// Formats the error of a canceled watch. If creation failed, this is the server's reason verbatim.
 ///
 /// Source: v3.7.1 `client/v3/watch.go`, `WatchResponse.Err` and `addSubstream`.
 fn watch_canceled(response: &WatchResponse) -> String {

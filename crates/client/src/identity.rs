@@ -1,9 +1,8 @@
-//! Who the caller is: a user with a password, which buys tokens, or a token from elsewhere.
+//! Credentials and the auth token cache.
 //!
-//! A token is asked for before the first call and sent with every call. Members forget tokens
-//! (they are restarted, tokens age, users change); a call that is refused for that was not
-//! executed, so it is sent again with a new token. One task at a time asks for one, the others
-//! wait for its result.
+//! A token is fetched before the first call and sent with every call. It becomes invalid when it expires, the
+//! member restarts or users change. A call rejected for that reason was not executed, so it is retried with a
+//! new token. Only one task fetches a token at a time; the others wait for it.
 //!
 //! Source: v3.7.1 `client/v3/client.go`, `getToken`; `client/v3/retry_interceptor.go`,
 //! `shouldRefreshToken`.
@@ -15,22 +14,22 @@ use tokio::sync::Mutex;
 
 use crate::error::{AUTH_NOT_ENABLED, Code, INVALID_TOKEN, NO_USER, OLD_AUTH_REVISION, Status};
 
-/// What a client shows of itself beside its certificate.
+/// Credentials other than a client certificate.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Credentials {
-    /// A user of the cluster. The password is sent as it is: use TLS.
+    /// User name and password. The password is sent unhashed, so use TLS.
     Password {
         /// Name of the user.
         user: String,
         /// Password of the user.
         password: String,
     },
-    /// A token that somebody else signed. It is never renewed.
+    /// An externally issued token. It is never refreshed.
     Token(String),
 }
 
 impl fmt::Debug for Credentials {
-    /// Without what is secret.
+    /// Omits secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Credentials::Password { user, .. } => write!(f, "Password of {user:?}"),
@@ -39,22 +38,20 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// The token in use.
 #[derive(Clone, Debug, Default, PartialEq)]
 enum Held {
-    /// It has to be asked for.
     #[default]
     Nothing,
-    /// The members do not ask who somebody is.
+    /// Authentication is disabled on the cluster.
     NotNeeded,
     Token(HeaderValue),
 }
 
-/// The identity of a client and all its clones.
+/// Shared by a client and its clones.
 #[derive(Default)]
 pub(crate) struct Identity {
     credentials: Option<Credentials>,
-    /// Locked while a token is being asked for.
+    /// Locked while a token is being fetched.
     held: Mutex<Held>,
 }
 
@@ -66,50 +63,49 @@ impl Identity {
         }
     }
 
-    /// The token for a call; none if it needs none. `buy` exchanges user and password for one.
+    /// Returns `None` if no token is needed. `fetch` exchanges the user name and password for a token.
     pub(crate) async fn token(
         &self,
-        buy: impl AsyncFnOnce(&str, &str) -> Result<String, Status>,
+        fetch: impl AsyncFnOnce(&str, &str) -> Result<String, Status>,
     ) -> Result<Option<HeaderValue>, Status> {
         let (user, password) = match &self.credentials {
             None => return Ok(None),
             Some(Credentials::Token(token)) => return value(token).map(Some),
             Some(Credentials::Password { user, password }) => (user, password),
         };
-        let mut held = self.held.lock().await;
-        if *held == Held::Nothing {
-            *held = match buy(user, password).await {
+        let mut cached = self.held.lock().await;
+        if *cached == Held::Nothing {
+            *cached = match fetch(user, password).await {
                 Ok(token) => Held::Token(value(&token)?),
                 Err(status) if status.message == AUTH_NOT_ENABLED => Held::NotNeeded,
                 Err(status) => return Err(status),
             };
         }
-        Ok(match &*held {
+        Ok(match &*cached {
             Held::Token(token) => Some(token.clone()),
             Held::Nothing | Held::NotNeeded => None,
         })
     }
 
-    /// Takes note that a call with this token was refused: whether it makes sense to send the call
-    /// again.
-    pub(crate) async fn is_worth_another(&self, used: Option<&HeaderValue>, refusal: &str) -> bool {
+    /// Returns whether a rejected call should be retried, and invalidates the token that it used if so.
+    pub(crate) async fn is_worth_another(&self, used: Option<&HeaderValue>, message: &str) -> bool {
         match &self.credentials {
-            // Users changed while a call of a certificate's bearer was under way.
-            None => refusal == OLD_AUTH_REVISION,
+            // Users changed while a certificate-authenticated call was in flight.
+            None => message == OLD_AUTH_REVISION,
             Some(Credentials::Token(_)) => false,
             Some(Credentials::Password { .. }) => {
-                if ![INVALID_TOKEN, OLD_AUTH_REVISION, NO_USER].contains(&refusal) {
+                if ![INVALID_TOKEN, OLD_AUTH_REVISION, NO_USER].contains(&message) {
                     return false;
                 }
-                let mut held = self.held.lock().await;
-                // Somebody else may have a new one already.
-                let is_current = match &*held {
+                let mut cached = self.held.lock().await;
+                // Another task may have refreshed it already.
+                let is_current = match &*cached {
                     Held::Token(token) => Some(token) == used,
                     Held::NotNeeded => used.is_none(),
                     Held::Nothing => false,
                 };
                 if is_current {
-                    *held = Held::Nothing;
+                    *cached = Held::Nothing;
                 }
                 true
             }
@@ -121,7 +117,7 @@ fn value(token: &str) -> Result<HeaderValue, Status> {
     let mut value = HeaderValue::from_str(token).map_err(|_| {
         Status::new(
             Code::UNAUTHENTICATED,
-            "the token cannot be sent in a header",
+            "auth token is not a valid HTTP header value",
         )
     })?;
     value.set_sensitive(true);
@@ -134,7 +130,7 @@ mod tests {
 
     fn run<T>(future: impl Future<Output = T>) -> T {
         let runtime = tokio::runtime::Builder::new_current_thread().build();
-        runtime.expect("a runtime").block_on(future)
+        runtime.expect("failed to build runtime").block_on(future)
     }
 
     fn user() -> Identity {
@@ -151,7 +147,7 @@ mod tests {
             let first = identity.token(async |_, _| Ok("one".to_owned())).await;
             let again = identity.token(async |_, _| Ok("two".to_owned())).await;
             assert_eq!(first, again);
-            let used = first.expect("a token");
+            let used = first.expect("token fetch should succeed");
             assert!(
                 !identity
                     .is_worth_another(used.as_ref(), "etcdserver: no leader")
@@ -164,7 +160,7 @@ mod tests {
             );
             let next = identity.token(async |_, _| Ok("three".to_owned())).await;
             assert_eq!(next, Ok(Some(HeaderValue::from_static("three"))));
-            // A call that was under way with the old one does not throw the new one away.
+            // A late rejection of the old token must not invalidate the new one.
             assert!(
                 identity
                     .is_worth_another(used.as_ref(), INVALID_TOKEN)
@@ -193,7 +189,7 @@ mod tests {
     fn a_given_token_is_sent_as_it_is() {
         run(async {
             let identity = Identity::new(Some(Credentials::Token("jwt".to_owned())));
-            let token = identity.token(async |_, _| Ok("bought".to_owned())).await;
+            let token = identity.token(async |_, _| Ok("fetched".to_owned())).await;
             assert_eq!(token, Ok(Some(HeaderValue::from_static("jwt"))));
             assert!(!identity.is_worth_another(None, INVALID_TOKEN).await);
             let bad = Identity::new(Some(Credentials::Token("a\nb".to_owned())));

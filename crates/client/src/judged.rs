@@ -1,5 +1,5 @@
-//! Verifiers of certificates with a second thought: what another verifier has found is told to a function, whose word is
-//! the last. Signatures stay the other one's matter.
+//! Certificate verifiers that pass the result of an inner verifier to a callback, which can override it. The
+//! callback has no say in handshake signatures.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use crate::x509_v1;
 
-/// What was found out about a certificate: that it is good, or why it is not.
+/// The result of verifying a certificate.
 pub type Finding = Result<(), Error>;
 
 /// The certificates that a client or server has presented.
@@ -25,22 +25,24 @@ pub struct PresentedChain<'a> {
     pub now: UnixTime,
 }
 
-/// A verifier of servers: `judge` gets the certificate, the name that it has to bear, and what `verifier` found.
+/// Wraps a server certificate verifier. `judge` receives the certificate, the expected name and the result of
+/// `verifier`, and returns the final result.
 pub fn server(
     verifier: Arc<dyn ServerCertVerifier>,
     judge: impl Fn(&CertificateDer<'_>, &ServerName<'_>, Finding) -> Finding + Send + Sync + 'static,
 ) -> Arc<dyn ServerCertVerifier> {
-    server_chain(verifier, move |chain, name, found| {
-        judge(chain.leaf, name, found)
+    server_chain(verifier, move |chain, name, result| {
+        judge(chain.leaf, name, result)
     })
 }
 
-/// A verifier of callers: `judge` gets the certificate and what `verifier` found.
+/// Wraps a client certificate verifier. `judge` receives the certificate and the result of `verifier`, and
+/// returns the final result.
 pub fn caller(
     verifier: Arc<dyn ClientCertVerifier>,
     judge: impl Fn(&CertificateDer<'_>, Finding) -> Finding + Send + Sync + 'static,
 ) -> Arc<dyn ClientCertVerifier> {
-    caller_chain(verifier, move |chain, found| judge(chain.leaf, found))
+    caller_chain(verifier, move |chain, result| judge(chain.leaf, result))
 }
 
 /// Like [`server`], with the whole chain for `judge`.
@@ -66,9 +68,9 @@ struct Judged<V: ?Sized, J> {
 
 impl<V: fmt::Debug + ?Sized, J> fmt::Debug for Judged<V, J> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut shown = formatter.debug_struct("Judged");
-        shown.field("verifier", &self.verifier);
-        shown.finish_non_exhaustive()
+        let mut debug = formatter.debug_struct("OverridingVerifier");
+        debug.field("verifier", &self.verifier);
+        debug.finish_non_exhaustive()
     }
 }
 
@@ -84,7 +86,7 @@ where
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let found = self.verifier.verify_server_cert(
+        let result = self.verifier.verify_server_cert(
             end_entity,
             intermediates,
             server_name,
@@ -96,7 +98,7 @@ where
             intermediates,
             now,
         };
-        (self.judge)(&chain, server_name, found.map(drop))?;
+        (self.judge)(&chain, server_name, result.map(drop))?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -137,7 +139,7 @@ where
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let found = self
+        let result = self
             .verifier
             .verify_client_cert(end_entity, intermediates, now);
         let chain = PresentedChain {
@@ -145,7 +147,7 @@ where
             intermediates,
             now,
         };
-        (self.judge)(&chain, found.map(drop))?;
+        (self.judge)(&chain, result.map(drop))?;
         Ok(ClientCertVerified::assertion())
     }
 

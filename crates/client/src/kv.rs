@@ -1,7 +1,7 @@
 //! Keys and values.
 //!
-//! Requests are the messages of the wire: every field means what etcd's API says. [`KeyRange`]
-//! makes the two fields that are easy to get wrong.
+//! Requests are the protobuf messages of etcd's API. [`KeyRange`] builds `key` and `range_end`, which are
+//! easy to get wrong.
 
 use bytes::Bytes;
 use kvorum_proto::etcdserverpb::{
@@ -23,16 +23,15 @@ const TXN: Method<TxnRequest, TxnResponse> = Method::new("/etcdserverpb.KV/Txn",
 const COMPACT: Method<CompactionRequest, CompactionResponse> =
     Method::new("/etcdserverpb.KV/Compact", Retry::Once);
 
-/// Key and range end as requests bear them.
+/// The `key` and `range_end` fields of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyRange {
     /// First key.
     pub key: Bytes,
-    /// First key that does not belong; empty: only `key`; one zero byte: no end.
+    /// Exclusive end. Empty selects only `key`; a single zero byte means unbounded.
     pub range_end: Bytes,
 }
 
-/// Range end, and first key, that mean "no bound".
 const UNBOUNDED: &[u8] = &[0];
 
 impl KeyRange {
@@ -44,7 +43,7 @@ impl KeyRange {
         }
     }
 
-    /// Keys from `key` to before `end`.
+    /// The range `[key, end)`.
     pub fn between(key: impl Into<Bytes>, end: impl Into<Bytes>) -> Self {
         Self {
             key: key.into(),
@@ -78,7 +77,7 @@ impl KeyRange {
     }
 }
 
-/// The first key that is greater than all keys with this prefix; "no bound" if there is none.
+/// Returns the smallest key greater than all keys with this prefix, or `\0` (unbounded) if there is none.
 pub fn prefix_end(prefix: &[u8]) -> Bytes {
     let Some(last) = prefix.iter().rposition(|&byte| byte < u8::MAX) else {
         return Bytes::from_static(UNBOUNDED);
@@ -92,35 +91,35 @@ impl Client {
     /// Reads keys.
     ///
     /// # Errors
-    /// What the server refuses, and [`Error::DeadlineExceeded`].
+    /// The server rejects the request, or [`Error::DeadlineExceeded`].
     pub async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
         self.call(&RANGE, request).await
     }
 
-    /// Reads keys in parts and puts the parts together, for results too large for one message.
+    /// Streams a range that is too large for one message and merges the chunks.
     ///
     /// # Errors
-    /// What the server refuses. Nothing is tried again.
+    /// The server rejects the request. The call is not retried.
     pub async fn range_stream(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
         let (mut stream, mut next) = self.open_answered(&RANGE_STREAM, request).await?;
-        let mut whole = RangeResponse::default();
-        while let Some(part) = next {
-            if let Some(part) = part.range_response {
-                // Numbers come with one part, keys with many.
-                whole.header = part.header.or(whole.header);
-                whole.more |= part.more;
-                whole.count = whole.count.max(part.count);
-                whole.kvs.extend(part.kvs);
+        let mut merged = RangeResponse::default();
+        while let Some(chunk) = next {
+            if let Some(chunk) = chunk.range_response {
+                // Only one chunk carries the header and count.
+                merged.header = chunk.header.or(merged.header);
+                merged.more |= chunk.more;
+                merged.count = merged.count.max(chunk.count);
+                merged.kvs.extend(chunk.kvs);
             }
             next = stream.receive().await?;
         }
-        Ok(whole)
+        Ok(merged)
     }
 
     /// Writes a key.
     ///
     /// # Errors
-    /// What the server refuses. When the connection broke it is unknown whether the key was written.
+    /// The server rejects the request. If the connection broke, the key may or may not have been written.
     pub async fn put(&self, request: &PutRequest) -> Result<PutResponse, Error> {
         self.call(&PUT, request).await
     }
@@ -128,7 +127,7 @@ impl Client {
     /// Deletes keys.
     ///
     /// # Errors
-    /// As [`Client::put`].
+    /// See [`Client::put`].
     pub async fn delete(&self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse, Error> {
         self.call(&DELETE, request).await
     }
@@ -136,15 +135,15 @@ impl Client {
     /// Executes a transaction; [`crate::Txn`] builds one.
     ///
     /// # Errors
-    /// As [`Client::put`].
+    /// See [`Client::put`].
     pub async fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
         self.call(&TXN, request).await
     }
 
-    /// Discards history below `revision`; with `physical` the answer waits for the space.
+    /// Discards history below `revision`. With `physical`, waits until the space has been freed.
     ///
     /// # Errors
-    /// As [`Client::put`].
+    /// See [`Client::put`].
     pub async fn compact(
         &self,
         revision: i64,

@@ -1,4 +1,4 @@
-//! Leases: keys that go away when nobody renews them.
+//! Lease calls and keep-alives.
 
 use std::time::Duration;
 
@@ -25,19 +25,18 @@ const LEASES: Method<LeaseLeasesRequest, LeaseLeasesResponse> =
 const KEEP_ALIVE: Method<LeaseKeepAliveRequest, LeaseKeepAliveResponse> =
     Method::new("/etcdserverpb.Lease/LeaseKeepAlive", Retry::Repeatable);
 
-/// Taken for the time to live until the server has said it.
+/// Used until the server has reported the real TTL.
 const TTL_ASSUMED: Duration = Duration::from_secs(5);
-/// Pause before a broken keep-alive stream is replaced.
+/// Delay before reopening a broken keep-alive stream.
 const RESUME_PAUSE: Duration = Duration::from_millis(500);
-/// A lease is renewed when this part of its time to live has passed.
 const RENEW_AFTER: u32 = 3;
 
 impl Client {
     /// Grants a lease for `ttl_seconds`; the server chooses the ID.
     ///
     /// # Errors
-    /// What the server refuses. Tried again when nobody serves it; a lease that was granted by an
-    /// attempt without an answer expires by itself.
+    /// The server rejects the request. The call is retried while the server is unavailable; a lease whose
+    /// response was lost simply expires.
     pub async fn lease_grant(&self, ttl_seconds: i64) -> Result<LeaseGrantResponse, Error> {
         let request = LeaseGrantRequest {
             ttl: ttl_seconds,
@@ -49,17 +48,17 @@ impl Client {
     /// Revokes a lease and deletes its keys.
     ///
     /// # Errors
-    /// What the server refuses.
+    /// The server rejects the request.
     pub async fn lease_revoke(&self, lease: LeaseId) -> Result<LeaseRevokeResponse, Error> {
         self.call(&REVOKE, &LeaseRevokeRequest { id: lease.0 })
             .await
     }
 
-    /// Remaining and granted time of a lease, and with `keys` the keys attached to it. A lease
-    /// that does not exist has a remaining time of -1.
+    /// Returns the remaining and granted TTL and, with `keys`, the attached keys. The remaining TTL is -1 if
+    /// the lease does not exist.
     ///
     /// # Errors
-    /// What the server refuses.
+    /// The server rejects the request.
     pub async fn lease_time_to_live(
         &self,
         lease: LeaseId,
@@ -69,10 +68,10 @@ impl Client {
             .await
     }
 
-    /// All leases.
+    /// Lists all leases.
     ///
     /// # Errors
-    /// What the server refuses.
+    /// The server rejects the request.
     pub async fn leases(&self) -> Result<LeaseLeasesResponse, Error> {
         self.call(&LEASES, &LeaseLeasesRequest {}).await
     }
@@ -80,7 +79,7 @@ impl Client {
     /// Renews a lease once.
     ///
     /// # Errors
-    /// "requested lease not found" if it is gone, and what the server refuses.
+    /// "requested lease not found" if the lease no longer exists, or any other server error.
     pub async fn lease_keep_alive_once(
         &self,
         lease: LeaseId,
@@ -95,7 +94,7 @@ impl Client {
                     let text = "etcdserver: requested lease not found";
                     return Err(Status::new(Code::NOT_FOUND, text).into());
                 }
-                Ok(None) => return Err(Error::Protocol("a keep-alive without an answer")),
+                Ok(None) => return Err(Error::Protocol("keep-alive stream closed without a response")),
                 Err(failure) => {
                     let status = failure.into_status();
                     let used = stream.token.as_ref();
@@ -124,10 +123,9 @@ impl Client {
     }
 }
 
-/// Renews one lease, three times within its time to live.
+/// Renews a lease three times per TTL.
 ///
-/// The renewing happens in [`LeaseKeeper::next`] and not in the background: a program that stops
-/// calling it loses the lease, as it should if it hangs.
+/// Renewals happen in [`LeaseKeeper::next`], not in the background, so a program that hangs loses its lease.
 ///
 /// ```no_run
 #[doc = include_str!("../docs/lease.rs")]
@@ -136,22 +134,20 @@ pub struct LeaseKeeper {
     client: Client,
     lease: LeaseId,
     stream: Option<Call>,
-    /// When to send the next renewal.
     next_renewal: Instant,
-    /// When the lease counts as lost unless an answer comes before.
+    /// The lease is considered lost if no response arrives by this time.
     deadline: Instant,
-    /// A renewal was sent and not answered.
     awaits_answer: bool,
 }
 
 impl LeaseKeeper {
-    /// Renews the lease when it is time and returns the answer. None: the lease is gone, or could
-    /// not be renewed for its whole time to live and must be taken for gone.
+    /// Waits until a renewal is due, sends it and returns the response. Returns `None` if the lease no longer
+    /// exists or could not be renewed within its TTL.
     ///
-    /// The future may be dropped and asked for again.
+    /// Cancel safe.
     ///
     /// # Errors
-    /// A status that is not temporary.
+    /// The server returns a permanent error.
     pub async fn next(&mut self) -> Result<Option<LeaseKeepAliveResponse>, Error> {
         let deadline = self.deadline;
         match timeout_at(deadline, self.renew()).await {

@@ -4,28 +4,25 @@
 #![doc = include_str!("../docs/first_steps.rs")]
 //! ```
 //!
-//! Every example here is a file in `docs` that a test runs against official etcd and against ours.
+//! The examples are files in `docs`. Tests run them against both etcd and Kvorum.
 //!
-//! - Calls go round the endpoints; one that does not answer is left out for a while. What is tried
-//!   again, and what is not because it might happen twice, is said in `client.rs`.
-//! - A watch survives broken connections without gaps or repeats, see [`Watcher`].
-//! - [`Session`], [`Mutex`] and [`Election`] are etcd's recipes: both kinds of clients exclude each
-//!   other. [`Mirror`] copies keys and follows them, [`Namespace`] shows a part of the keys as if it
-//!   were all, [`discover`] asks the name service for endpoints.
-//! - Requests and responses are the messages of [`kvorum_proto`], with nothing between the caller
-//!   and what the API says.
+//! - Calls are distributed round-robin, with backoff for unreachable endpoints. Writes are retried only if
+//!   they cannot have been executed.
+//! - A [`Watcher`] survives broken connections without missing or repeating events.
+//! - [`Session`], [`Mutex`] and [`Election`] interoperate with the recipes of etcd's own client.
+//! - [`Mirror`] copies keys and follows updates, [`Namespace`] confines a client to a prefix, and
+//!   [`discover`] finds endpoints in DNS.
+//! - Requests and responses are the unwrapped [`kvorum_proto`] messages.
 //! - Every future may be dropped at any time.
 //!
-//! TCP and unix sockets are spoken, in plain text or with [`Tls`]; [`Credentials`] say who calls.
+//! The client supports TCP and unix sockets, plaintext and [`Tls`], and authentication with [`Credentials`].
 //!
 //! # Why not tonic
 //!
-//! What a client needs of gRPC is a frame head of five bytes, three headers and a trailer: one
-//! file over the `h2` crate, which the server brings anyway, so that this crate adds nothing to
-//! the dependency tree. The hard parts, fail-over, which calls are sent again, and resuming a
-//! stream, are etcd's own rules and would have to be written around a framework just the same. In
-//! return the client knows whether a request left before the connection broke, which decides
-//! whether a put may be sent again.
+//! A client needs little of gRPC: a five-byte frame header, three headers and a trailer. That is one file on
+//! top of `h2`. The hard parts (failover, retries, resuming streams) are specific to etcd and would be needed
+//! with a framework too. Using `h2` directly also tells the client whether a request was sent before the
+//! connection broke, which decides whether a put can be retried.
 
 mod auth;
 pub mod chain;

@@ -1,8 +1,7 @@
 //! Copying keys and following their changes.
 //!
-//! A copy is made of two parts that fit without gap or overlap: the keys at one revision, page by
-//! page, and every change after that revision. The pages are all read at that revision, so what is
-//! written meanwhile does not disturb them.
+//! A mirror reads all keys at one revision, page by page, and then watches from the next revision, so there
+//! are no gaps or overlaps. Concurrent writes do not affect the pages.
 //!
 //! Source: v3.7.1 `client/v3/mirror/syncer.go`.
 
@@ -15,10 +14,9 @@ use crate::error::Error;
 use crate::kv::KeyRange;
 use crate::watch::Watcher;
 
-/// Keys of one page.
 const PAGE_KEYS: i64 = 1000;
 
-/// A copy in the making.
+/// Reads all keys under a prefix, then watches them.
 ///
 /// ```no_run
 #[doc = include_str!("../docs/mirror.rs")]
@@ -26,15 +24,15 @@ const PAGE_KEYS: i64 = 1000;
 pub struct Mirror {
     client: Client,
     range: KeyRange,
-    /// The revision of the pages, after which changes follow; 0 until the first page.
+    /// The revision that pages are read at; 0 before the first page.
     revision: i64,
-    /// First key of the next page; none when there are no more.
+    /// First key of the next page, or `None` after the last page.
     next_key: Option<Bytes>,
     count: u64,
 }
 
 impl Mirror {
-    /// A copy of all keys with this prefix as they are now, and of their changes.
+    /// Mirrors the current keys under `prefix` and all later changes.
     pub fn new(client: &Client, prefix: impl Into<Bytes>) -> Self {
         let range = KeyRange::prefix(prefix);
         Self {
@@ -46,7 +44,7 @@ impl Mirror {
         }
     }
 
-    /// Only the changes of keys with this prefix, from `revision` on.
+    /// Mirrors only the changes under `prefix`, starting at `revision`.
     pub fn changes_from(client: &Client, prefix: impl Into<Bytes>, revision: i64) -> Self {
         Self {
             next_key: None,
@@ -55,11 +53,10 @@ impl Mirror {
         }
     }
 
-    /// The next keys, in order; none when all were handed out.
+    /// Returns the next page in key order, or `None` after the last one.
     ///
     /// # Errors
-    /// What the server refuses: "required revision has been compacted" if the history that is
-    /// being copied was thrown away meanwhile.
+    /// The server rejects the request, for example because the revision has been compacted in the meantime.
     pub async fn next_page(&mut self) -> Result<Option<Vec<KeyValue>>, Error> {
         let Some(key) = self.next_key.clone() else {
             return Ok(None);
@@ -77,14 +74,14 @@ impl Mirror {
             self.count = page.count.max(0).unsigned_abs();
         }
         self.next_key = match page.kvs.last() {
-            // The least key behind it.
+            // The smallest key after `last`.
             Some(last) if page.more => Some([&last.key[..], &[0]].concat().into()),
             _ => None,
         };
         Ok(Some(page.kvs))
     }
 
-    /// How many keys there were at the first page, 0 before it.
+    /// Total number of keys to copy; 0 before the first page.
     pub fn count(&self) -> u64 {
         self.count
     }
@@ -94,10 +91,10 @@ impl Mirror {
         self.revision
     }
 
-    /// What changes after the revision of the pages.
+    /// Watches for changes after the copied revision.
     ///
     /// # Errors
-    /// As [`Client::watch`].
+    /// See [`Client::watch`].
     pub async fn changes(self) -> Result<Watcher, Error> {
         let request = WatchCreateRequest {
             key: self.range.key,

@@ -1,8 +1,7 @@
-//! A part of the keys as if it were all of them.
+//! Confines a client to a key prefix.
 //!
-//! Every key that goes out gets a prefix, every key that comes in loses it. What a caller asks of
-//! "all keys" is asked of those with the prefix, so that programs that do not know of each other
-//! can share a cluster.
+//! The prefix is added to keys in requests and stripped from keys in responses, so unrelated applications can
+//! share a cluster.
 //!
 //! Source: v3.7.1 `client/v3/namespace`.
 
@@ -21,7 +20,7 @@ use crate::error::Error;
 use crate::kv::prefix_end;
 use crate::watch::Watcher;
 
-/// A client that sees only the keys with one prefix, and sees them without it.
+/// A client that transparently prefixes all keys.
 ///
 /// ```no_run
 #[doc = include_str!("../docs/namespace.rs")]
@@ -33,7 +32,7 @@ pub struct Namespace {
 }
 
 impl Namespace {
-    /// The keys with this prefix.
+    /// Confines `client` to `prefix`.
     pub fn new(client: &Client, prefix: impl Into<Bytes>) -> Self {
         Self {
             client: client.clone(),
@@ -41,10 +40,10 @@ impl Namespace {
         }
     }
 
-    /// As [`Client::range`].
+    /// Like [`Client::range`].
     ///
     /// # Errors
-    /// As [`Client::range`].
+    /// See [`Client::range`].
     pub async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
         let mut request = request.clone();
         self.enter(&mut request.key, &mut request.range_end);
@@ -53,10 +52,10 @@ impl Namespace {
         Ok(response)
     }
 
-    /// As [`Client::put`].
+    /// Like [`Client::put`].
     ///
     /// # Errors
-    /// As [`Client::put`].
+    /// See [`Client::put`].
     pub async fn put(&self, request: &PutRequest) -> Result<PutResponse, Error> {
         let mut request = request.clone();
         self.enter(&mut request.key, &mut Bytes::new());
@@ -65,10 +64,10 @@ impl Namespace {
         Ok(response)
     }
 
-    /// As [`Client::delete`].
+    /// Like [`Client::delete`].
     ///
     /// # Errors
-    /// As [`Client::delete`].
+    /// See [`Client::delete`].
     pub async fn delete(&self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse, Error> {
         let mut request = request.clone();
         self.enter(&mut request.key, &mut request.range_end);
@@ -77,10 +76,10 @@ impl Namespace {
         Ok(response)
     }
 
-    /// As [`Client::txn`].
+    /// Like [`Client::txn`].
     ///
     /// # Errors
-    /// As [`Client::txn`].
+    /// See [`Client::txn`].
     pub async fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
         let mut request = request.clone();
         self.enter_txn(&mut request);
@@ -89,10 +88,10 @@ impl Namespace {
         Ok(response)
     }
 
-    /// As [`Client::watch`].
+    /// Like [`Client::watch`].
     ///
     /// # Errors
-    /// As [`Client::watch`].
+    /// See [`Client::watch`].
     pub async fn watch(&self, request: WatchCreateRequest) -> Result<NamespaceWatcher, Error> {
         let mut request = request;
         self.enter(&mut request.key, &mut request.range_end);
@@ -102,10 +101,10 @@ impl Namespace {
         })
     }
 
-    /// As [`Client::lease_time_to_live`], with the keys that lie in this namespace.
+    /// Like [`Client::lease_time_to_live`], but lists only keys in this namespace.
     ///
     /// # Errors
-    /// As [`Client::lease_time_to_live`].
+    /// See [`Client::lease_time_to_live`].
     pub async fn lease_time_to_live(
         &self,
         lease: LeaseId,
@@ -121,7 +120,7 @@ impl Namespace {
 
     fn enter(&self, key: &mut Bytes, range_end: &mut Bytes) {
         let prefixed = |key: &[u8]| Bytes::from([&self.prefix, key].concat());
-        // "All keys" is a key of one zero byte to the end of all.
+        // An unbounded range (`\0`) stops at the end of the prefix.
         *key = prefixed(key);
         *range_end = match range_end.as_ref() {
             [] => Bytes::new(),
@@ -151,7 +150,7 @@ impl Namespace {
 
     fn leave_all<'a>(&self, kvs: impl IntoIterator<Item = &'a mut KeyValue>) {
         for kv in kvs {
-            // A server that answers with other keys is not made right by a panic.
+            // Don't panic if the server returns keys outside the namespace.
             if kv.key.starts_with(&self.prefix) {
                 kv.key = kv.key.slice(self.prefix.len()..);
             }
@@ -175,17 +174,17 @@ impl Namespace {
     }
 }
 
-/// Events of a [`Namespace`].
+/// A watcher that strips the prefix of its [`Namespace`] from events.
 pub struct NamespaceWatcher {
     watcher: Watcher,
     namespace: Namespace,
 }
 
 impl NamespaceWatcher {
-    /// As [`Watcher::next`].
+    /// Like [`Watcher::next`].
     ///
     /// # Errors
-    /// As [`Watcher::next`].
+    /// See [`Watcher::next`].
     pub async fn next(&mut self) -> Result<Option<WatchResponse>, Error> {
         let mut next = self.watcher.next().await?;
         for event in next.iter_mut().flat_map(|response| &mut response.events) {
@@ -204,17 +203,17 @@ mod tests {
     use kvorum_proto::etcdserverpb::compare::CompareResult;
 
     fn namespace(prefix: &'static [u8]) -> Namespace {
-        let client = Client::new(&Config::new(["127.0.0.1:1"])).expect("a client");
+        let client = Client::new(&Config::new(["127.0.0.1:1"])).expect("valid client config");
         Namespace::new(&client, prefix)
     }
 
-    fn check(prefix: &'static [u8], range: (&[u8], &[u8]), inside: (&[u8], &[u8])) {
+    fn check(prefix: &'static [u8], range: (&[u8], &[u8]), expected: (&[u8], &[u8])) {
         let (mut key, mut end) = (
             Bytes::copy_from_slice(range.0),
             Bytes::copy_from_slice(range.1),
         );
         namespace(prefix).enter(&mut key, &mut end);
-        assert_eq!((&key[..], &end[..]), inside);
+        assert_eq!((&key[..], &end[..]), expected);
     }
 
     #[test]

@@ -1,7 +1,7 @@
-//! Calls of operators: members, and the state of one server.
+//! The Cluster and Maintenance services.
 //!
-//! Status, hash, defragmentation and leadership are matters of one member: give the client that
-//! member's endpoint alone.
+//! Status, hash, defragmentation and leadership transfer apply to one member, so use a client with only that
+//! member's endpoint.
 
 use kvorum_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, DefragmentRequest, DefragmentResponse,
@@ -40,10 +40,10 @@ const MOVE_LEADER: Method<MoveLeaderRequest, MoveLeaderResponse> =
     Method::new("/etcdserverpb.Maintenance/MoveLeader", Retry::Repeatable);
 
 impl Client {
-    /// The members. Not `linearizable`: as the member that is asked knows them.
+    /// Lists the members. Without `linearizable`, the list may be stale.
     ///
     /// # Errors
-    /// What the server refuses.
+    /// The server rejects the request.
     pub async fn member_list(&self, linearizable: bool) -> Result<MemberListResponse, Error> {
         self.call(&MEMBER_LIST, &MemberListRequest { linearizable })
             .await
@@ -52,7 +52,7 @@ impl Client {
     /// Adds a member, as a learner or a voter.
     ///
     /// # Errors
-    /// What the server refuses. When the connection broke it is unknown whether it was added.
+    /// The server rejects the request. If the connection broke, the change may or may not have been applied.
     pub async fn member_add(
         &self,
         peer_urls: Vec<String>,
@@ -68,7 +68,7 @@ impl Client {
     /// Removes a member.
     ///
     /// # Errors
-    /// As [`Client::member_add`].
+    /// See [`Client::member_add`].
     pub async fn member_remove(&self, member: MemberId) -> Result<MemberRemoveResponse, Error> {
         self.call(&MEMBER_REMOVE, &MemberRemoveRequest { id: member.0 })
             .await
@@ -77,7 +77,7 @@ impl Client {
     /// Replaces the peer URLs of a member.
     ///
     /// # Errors
-    /// As [`Client::member_add`].
+    /// See [`Client::member_add`].
     pub async fn member_update(
         &self,
         member: MemberId,
@@ -90,10 +90,10 @@ impl Client {
         self.call(&MEMBER_UPDATE, &request).await
     }
 
-    /// Makes a learner a voter.
+    /// Promotes a learner to a voter.
     ///
     /// # Errors
-    /// As [`Client::member_add`].
+    /// See [`Client::member_add`].
     pub async fn member_promote(&self, member: MemberId) -> Result<MemberPromoteResponse, Error> {
         self.call(&MEMBER_PROMOTE, &MemberPromoteRequest { id: member.0 })
             .await
@@ -102,15 +102,15 @@ impl Client {
     /// The active alarms of all members.
     ///
     /// # Errors
-    /// What the server refuses.
+    /// The server rejects the request.
     pub async fn alarm_list(&self) -> Result<AlarmResponse, Error> {
         self.alarm(AlarmAction::Get, AlarmMember::default()).await
     }
 
-    /// Ends one alarm; the answer names it if it was active.
+    /// Disarms an alarm. The response includes it if it was active.
     ///
     /// # Errors
-    /// What the server refuses.
+    /// The server rejects the request.
     pub async fn alarm_disarm(&self, alarm: AlarmMember) -> Result<AlarmResponse, Error> {
         self.alarm(AlarmAction::Deactivate, alarm).await
     }
@@ -127,7 +127,7 @@ impl Client {
     /// Version, sizes and raft state of a member.
     ///
     /// # Errors
-    /// What the server refuses.
+    /// The server rejects the request.
     pub async fn status(&self) -> Result<StatusResponse, Error> {
         self.call(&STATUS, &StatusRequest {}).await
     }
@@ -135,23 +135,23 @@ impl Client {
     /// Hash of a member's keys and their history up to `revision`, 0 for all.
     ///
     /// # Errors
-    /// What the server refuses.
+    /// The server rejects the request.
     pub async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse, Error> {
         self.call(&HASH_KV, &HashKvRequest { revision }).await
     }
 
-    /// Gives free space of a member back to the system.
+    /// Returns a member's unused disk space to the file system.
     ///
     /// # Errors
-    /// What the server refuses.
+    /// The server rejects the request.
     pub async fn defragment(&self) -> Result<DefragmentResponse, Error> {
         self.call(&DEFRAGMENT, &DefragmentRequest {}).await
     }
 
-    /// Hands leadership to another member. Only the leader does that.
+    /// Transfers leadership to `target`. Must be sent to the leader.
     ///
     /// # Errors
-    /// What the server refuses.
+    /// The server rejects the request.
     pub async fn move_leader(&self, target: MemberId) -> Result<MoveLeaderResponse, Error> {
         self.call(
             &MOVE_LEADER,
@@ -162,11 +162,10 @@ impl Client {
         .await
     }
 
-    /// Checks, starts or stops a downgrade of the cluster to `version`, as `X.Y`; to stop needs no
-    /// version.
+    /// Validates, enables or cancels a downgrade to `version` (`X.Y`). Canceling needs no version.
     ///
     /// # Errors
-    /// What the server refuses.
+    /// The server rejects the request.
     pub async fn downgrade(
         &self,
         action: DowngradeAction,

@@ -1,4 +1,4 @@
-//! What a member says over plain HTTP, such as its metrics.
+//! Fetches HTTP pages, such as `/metrics`, from a member.
 
 use std::io;
 use std::sync::Arc;
@@ -13,10 +13,9 @@ use crate::endpoint::{Address, Endpoint};
 use crate::error::Error;
 use crate::tls::{Tls, TlsOptions};
 
-/// Largest answer, in bytes.
 const PAGE_BYTES_MAX: u64 = 64 << 20;
 
-/// The page at `path` of the first endpoint, such as `/metrics`, within the dial time-out.
+/// Fetches `path` from the first endpoint within the dial timeout.
 ///
 /// # Errors
 /// [`Error::NoEndpoints`], [`Error::BadEndpoint`], and [`Error::Page`] if there is no such page.
@@ -31,7 +30,7 @@ pub async fn fetch_page(config: &Config, path: &str) -> Result<String, Error> {
         Ok(Ok(page)) => Ok(page),
         Ok(Err(error)) => Err(failed(error.to_string())),
         Err(_) => Err(failed(format!(
-            "no answer within {:?}",
+            "no response within {:?}",
             config.dial_timeout
         ))),
     }
@@ -77,23 +76,23 @@ async fn ask<S>(endpoint: &Endpoint, path: &str, mut socket: S) -> io::Result<St
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    // In version 1.0 the end of the connection is the end of the answer.
+    // In HTTP/1.0 the response ends when the connection closes.
     let host = endpoint.authority();
     let request = format!("GET {path} HTTP/1.0\r\nHost: {host}\r\n\r\n");
     socket.write_all(request.as_bytes()).await?;
-    let mut answer = Vec::new();
-    // Some servers end TLS without saying so.
-    match socket.take(PAGE_BYTES_MAX).read_to_end(&mut answer).await {
+    let mut response = Vec::new();
+    // Some servers close the connection without a TLS `close_notify`.
+    match socket.take(PAGE_BYTES_MAX).read_to_end(&mut response).await {
         Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => return Err(error),
         _ => {}
     }
-    let answer = String::from_utf8_lossy(&answer);
-    let Some((head, body)) = answer.split_once("\r\n\r\n") else {
-        return Err(io::Error::other("the answer is not HTTP"));
+    let response = String::from_utf8_lossy(&response);
+    let Some((head, body)) = response.split_once("\r\n\r\n") else {
+        return Err(io::Error::other("malformed HTTP response"));
     };
     let status = head.lines().next().unwrap_or_default();
     if status.split(' ').nth(1) != Some("200") {
-        return Err(io::Error::other(format!("the server answers {status:?}")));
+        return Err(io::Error::other(format!("unexpected HTTP status {status:?}")));
     }
     Ok(body.to_owned())
 }

@@ -1,8 +1,7 @@
-//! The connections to all endpoints, and which of them serves the next call.
+//! The connection pool: one connection per endpoint, picked round-robin.
 //!
-//! Calls go round the endpoints in turn. One that could not be reached rests for a while that
-//! doubles with each failure; when all rest, the call waits for the first of them. Waiting has no
-//! end of its own: the caller's time-out is the end.
+//! Unreachable endpoints back off exponentially. If all are backing off, a call waits for the earliest one,
+//! bounded only by the caller's timeout.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,42 +13,39 @@ use tokio::time::{Instant, sleep_until};
 use crate::connection::{Connection, Limits};
 use crate::endpoint::Endpoint;
 
-/// Rest of an endpoint after its first failure.
 const REST_MIN: Duration = Duration::from_millis(50);
-/// Longest rest of an endpoint.
 const REST_MAX: Duration = Duration::from_secs(2);
 
-/// All endpoints. There is at least one.
+/// Has at least one endpoint.
 pub(crate) struct Pool {
     slots: Vec<Slot>,
     limits: Arc<Limits>,
-    /// Number of the slot that the next call tries first, modulo the number of slots.
+    /// Round-robin counter, taken modulo the number of slots.
     turn: AtomicUsize,
 }
 
 struct Slot {
     endpoint: Arc<Endpoint>,
-    /// Held while connecting, so that calls that come meanwhile wait for the one connection.
+    /// Held while connecting, so that concurrent calls share one connection.
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
     connection: Option<Connection>,
-    /// Since the last success.
     failures: u32,
     rests_until: Option<Instant>,
     /// Why the last attempt failed.
     reason: String,
 }
 
-/// A connection, and where it came from, to give it back when it proves dead.
+/// A connection with its slot, so that it can be discarded if it fails.
 pub(crate) struct Lent {
     pub(crate) connection: Connection,
     slot: usize,
 }
 
-/// No endpoint can be reached now.
+/// The endpoint is unreachable and is not retried before `until`.
 struct Resting {
     until: Instant,
     reason: String,
@@ -68,7 +64,6 @@ impl Pool {
         }
     }
 
-    /// The endpoints as they were given, separated by commas.
     pub(crate) fn names(&self) -> String {
         let names: Vec<String> = self
             .slots
@@ -82,9 +77,9 @@ impl Pool {
         self.slots.len()
     }
 
-    /// A live connection, waiting for one as long as it takes. `reason` always says why there was
-    /// none so far, also when this future is dropped.
-    pub(crate) async fn lend(&self, reason: &mut Option<String>) -> Lent {
+    /// Waits indefinitely for a connection. `last_error` is kept up to date, so that the caller can report it
+    /// after dropping this future.
+    pub(crate) async fn lend(&self, last_error: &mut Option<String>) -> Lent {
         loop {
             let first = self.turn.fetch_add(1, Ordering::Relaxed);
             let mut wake = None;
@@ -92,13 +87,13 @@ impl Pool {
                 let slot = first.wrapping_add(step) % self.slots.len();
                 match self.connect(slot).await {
                     Ok(connection) => {
-                        *reason = None;
+                        *last_error = None;
                         return Lent { connection, slot };
                     }
-                    Err(resting) => {
-                        let earliest = wake.unwrap_or(resting.until);
-                        wake = Some(resting.until.min(earliest));
-                        *reason = Some(resting.reason);
+                    Err(backoff) => {
+                        let earliest = wake.unwrap_or(backoff.until);
+                        wake = Some(backoff.until.min(earliest));
+                        *last_error = Some(backoff.reason);
                     }
                 }
             }
@@ -106,8 +101,8 @@ impl Pool {
         }
     }
 
-    async fn connect(&self, number: usize) -> Result<Connection, Resting> {
-        let slot = &self.slots[number];
+    async fn connect(&self, index: usize) -> Result<Connection, Resting> {
+        let slot = &self.slots[index];
         let mut state = slot.state.lock().await;
         if let Some(connection) = &state.connection {
             return Ok(connection.clone());
@@ -125,10 +120,10 @@ impl Pool {
                 Ok(connection)
             }
             Err(reason) => {
-                let rest = REST_MIN
+                let backoff = REST_MIN
                     .saturating_mul(1 << state.failures.min(16))
                     .min(REST_MAX);
-                let until = Instant::now() + rest;
+                let until = Instant::now() + backoff;
                 state.failures = state.failures.saturating_add(1);
                 state.rests_until = Some(until);
                 state.reason = format!("connection error: {}: {reason}", slot.endpoint);
@@ -138,14 +133,13 @@ impl Pool {
         }
     }
 
-    /// Forgets a connection on which something broke; the next call opens a new one. Open calls on
-    /// it go on if they can.
-    pub(crate) async fn discard(&self, lent: &Lent) {
-        let mut state = self.slots[lent.slot].state.lock().await;
+    /// Removes a failed connection, so that the next call reconnects. Calls in flight continue if they can.
+    pub(crate) async fn discard(&self, pooled: &Lent) {
+        let mut state = self.slots[pooled.slot].state.lock().await;
         if state
             .connection
             .as_ref()
-            .is_some_and(|held| held.is_same(&lent.connection))
+            .is_some_and(|current| current.is_same(&pooled.connection))
         {
             state.connection = None;
         }

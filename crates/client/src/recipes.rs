@@ -1,9 +1,8 @@
-//! Locks and elections, made of leases, transactions and watches on the client's side.
+//! Client-side locks and elections, built on leases, transactions and watches.
 //!
-//! Who wants a lock named `n` writes the key `n/<lease in hex>` under a lease of its own. The key
-//! with the smallest create revision owns the lock; the others wait until no older key is left. A
-//! holder that dies loses its lease and with it the key. Keys and order are those of etcd's
-//! recipes, so that both kinds of clients exclude each other.
+//! Each contender for the lock `n` writes the key `n/<lease in hex>`, attached to its lease. The key with the
+//! lowest create revision holds the lock; the others wait until all older keys are gone. If the holder dies,
+//! its lease expires and the key is deleted. The layout matches etcd's recipes, so the two interoperate.
 //!
 //! Source: v3.7.1 `client/v3/concurrency`.
 
@@ -28,7 +27,7 @@ use crate::error::Error;
 use crate::kv::KeyRange;
 use crate::txn::{Txn, compare_create_revision};
 
-/// A lease that is kept alive by a task of its own until the session is dropped or closed.
+/// A lease that a background task keeps alive until the session is dropped or closed.
 pub struct Session {
     client: Client,
     lease: LeaseId,
@@ -39,13 +38,13 @@ impl Session {
     /// Grants a lease of `ttl_seconds` and keeps it alive.
     ///
     /// # Errors
-    /// What the server refuses.
+    /// The server rejects the request.
     pub async fn open(client: &Client, ttl_seconds: i64) -> Result<Self, Error> {
-        // All that recipes write is bound to the session's own key and does the same twice as once.
+        // Recipes only write the session's own key, and those writes are idempotent.
         let client = &client.with_repeated_writes();
         let lease = LeaseId(client.lease_grant(ttl_seconds).await?.id);
         let mut keeper = client.lease_keep_alive(lease);
-        // The task ends with the lease; its end is the news.
+        // The task exits when the lease is lost, which `expired` waits for.
         let keeper = tokio::spawn(async move { while let Ok(Some(_)) = keeper.next().await {} });
         Ok(Self {
             client: client.clone(),
@@ -59,22 +58,21 @@ impl Session {
         self.lease
     }
 
-    /// Waits until the lease is lost. The future may be dropped and asked for again.
+    /// Waits until the lease is lost. Cancel safe.
     pub async fn expired(&mut self) {
-        // A task that was ended from outside does not renew the lease either.
+        // An aborted task no longer renews the lease either.
         let _ = (&mut self.keeper).await;
     }
 
-    /// Ends the session and revokes its lease, and with it all its keys.
+    /// Revokes the session's lease, which deletes its keys.
     ///
     /// # Errors
-    /// What the server refuses; the lease then expires by itself.
+    /// The server rejects the request. The lease then expires after its TTL.
     pub async fn close(self) -> Result<(), Error> {
         self.keeper.abort();
         self.client.lease_revoke(self.lease).await.map(drop)
     }
 
-    /// The session's own key below a name.
     fn key(&self, name: &[u8]) -> Bytes {
         [name, format!("/{:x}", self.lease.0).as_bytes()]
             .concat()
@@ -88,7 +86,7 @@ impl Drop for Session {
     }
 }
 
-/// A lock that is held.
+/// An acquired distributed lock.
 ///
 /// ```no_run
 #[doc = include_str!("../docs/lock.rs")]
@@ -100,11 +98,11 @@ pub struct Mutex {
 }
 
 impl Mutex {
-    /// Waits for the lock `name` and takes it. When the future is dropped while it waits, the
-    /// place in the queue stays until the session ends; [`Mutex::lock_or`] gives it up.
+    /// Acquires the lock `name`. If the future is dropped while waiting, the session stays queued until it
+    /// ends; use [`Mutex::lock_or`] to cancel cleanly.
     ///
     /// # Errors
-    /// [`Error::SessionExpired`] and what the server refuses.
+    /// [`Error::SessionExpired`], or a server error.
     pub async fn lock(session: &Session, name: &str) -> Result<Self, Error> {
         match Self::lock_or(session, name, std::future::pending::<Infallible>()).await? {
             Ok(mutex) => Ok(mutex),
@@ -112,11 +110,10 @@ impl Mutex {
         }
     }
 
-    /// The same, but gives up when `stop` is done: then the place in the queue is given back and
-    /// the result of `stop` is returned.
+    /// Like [`Mutex::lock`], but if `stop` completes first, leaves the queue and returns its output.
     ///
     /// # Errors
-    /// As [`Mutex::lock`].
+    /// See [`Mutex::lock`].
     pub async fn lock_or<S>(
         session: &Session,
         name: &str,
@@ -125,10 +122,10 @@ impl Mutex {
         Self::lock_bytes_or(session, name.as_bytes(), stop).await
     }
 
-    /// [`Mutex::lock_or`] with a name of any bytes.
+    /// Like [`Mutex::lock_or`], for names that need not be UTF-8.
     ///
     /// # Errors
-    /// As [`Mutex::lock`].
+    /// See [`Mutex::lock`].
     pub async fn lock_bytes_or<S>(
         session: &Session,
         name: &[u8],
@@ -139,7 +136,7 @@ impl Mutex {
         let queued = tokio::select! {
             queued = Self::queue(session, name, &key) => queued,
             stopped = stop => {
-                // Whether the key was written is unknown. If this fails the lease takes it away.
+                // The key may have been written. If the delete fails, the key expires with the lease.
                 let _ = client.delete(&delete(&key)).await;
                 return Ok(Err(stopped));
             }
@@ -160,16 +157,16 @@ impl Mutex {
     async fn queue(session: &Session, name: &[u8], key: &Bytes) -> Result<ResponseHeader, Error> {
         let client = &session.client;
         let prefix = below(name);
-        let (answer, own_revision) =
+        let (response, own_revision) =
             enter(session, key, Bytes::new(), Some(oldest(&prefix))).await?;
-        let owner = answer
+        let owner = response
             .responses
             .get(1)
             .and_then(|operation| match &operation.response {
                 Some(Response::ResponseRange(range)) => range.kvs.first(),
                 _ => None,
             });
-        let header = answer.header.unwrap_or_default();
+        let header = response.header.unwrap_or_default();
         if owner.is_none_or(|owner| owner.create_revision == own_revision) {
             return Ok(header);
         }
@@ -181,32 +178,31 @@ impl Mutex {
         Ok(own.header.unwrap_or_default())
     }
 
-    /// The key that is the lock. It exists as long as the lock is held. Empty if the lock's name is
-    /// no text; [`Mutex::key_bytes`] has it then too.
+    /// The key that exists while the lock is held. Empty if it is not UTF-8; see [`Mutex::key_bytes`].
     pub fn key(&self) -> &str {
         str::from_utf8(&self.key).unwrap_or_default()
     }
 
-    /// The same as bytes.
+    /// The lock's key as bytes.
     pub fn key_bytes(&self) -> &Bytes {
         &self.key
     }
 
-    /// Header of the answer that brought the lock.
+    /// The header of the response that confirmed the acquisition.
     pub fn header(&self) -> &ResponseHeader {
         &self.header
     }
 
-    /// Gives the lock back.
+    /// Releases the lock.
     ///
     /// # Errors
-    /// What the server refuses; the lock then goes with the session.
+    /// The server rejects the request. The lock is then released when the session ends.
     pub async fn unlock(self) -> Result<(), Error> {
         self.client.delete(&delete(&self.key)).await.map(drop)
     }
 }
 
-/// A won election.
+/// Leadership won in an election.
 ///
 /// ```no_run
 #[doc = include_str!("../docs/election.rs")]
@@ -215,16 +211,16 @@ pub struct Election {
     client: Client,
     lease: LeaseId,
     key: Bytes,
-    /// Revision that created the key: whoever has both leads.
+    /// Create revision of the key. Together they prove leadership.
     revision: i64,
 }
 
 impl Election {
-    /// Waits until this session leads the election `name` and announces `value`. When the future is
-    /// dropped while it waits, the candidate stays one until the session ends.
+    /// Waits until this session wins the election `name`, publishing `value`. If the future is dropped while
+    /// waiting, the session remains a candidate until it ends.
     ///
     /// # Errors
-    /// [`Error::NotLeader`] if the key of the session was lost, and what the server refuses.
+    /// [`Error::NotLeader`] if the session's key was deleted, or a server error.
     pub async fn campaign(
         session: &Session,
         name: &str,
@@ -233,10 +229,10 @@ impl Election {
         Self::campaign_bytes(session, name.as_bytes(), value).await
     }
 
-    /// [`Election::campaign`] with a name of any bytes.
+    /// Like [`Election::campaign`], for names that need not be UTF-8.
     ///
     /// # Errors
-    /// As [`Election::campaign`].
+    /// See [`Election::campaign`].
     pub async fn campaign_bytes(
         session: &Session,
         name: &[u8],
@@ -244,24 +240,24 @@ impl Election {
     ) -> Result<Self, Error> {
         let value = value.into();
         let key = session.key(name);
-        let (answer, revision) = enter(session, &key, value.clone(), None).await?;
+        let (response, revision) = enter(session, &key, value.clone(), None).await?;
         let election = Self {
             client: session.client.clone(),
             lease: session.lease,
             key,
             revision,
         };
-        if !answer.succeeded && first_kv(&answer).is_some_and(|own| own.value != value) {
+        if !response.succeeded && first_kv(&response).is_some_and(|own| own.value != value) {
             election.proclaim(value).await?;
         }
         wait_for_older(&session.client, &below(name), revision).await?;
         Ok(election)
     }
 
-    /// Announces another value without another election.
+    /// Updates the leader's value without a new election.
     ///
     /// # Errors
-    /// [`Error::NotLeader`], and what the server refuses.
+    /// [`Error::NotLeader`], or a server error.
     pub async fn proclaim(&self, value: impl Into<Bytes>) -> Result<(), Error> {
         let put = PutRequest {
             key: self.key.clone(),
@@ -269,32 +265,31 @@ impl Election {
             lease: self.lease.0,
             ..PutRequest::default()
         };
-        let answer = self
+        let response = self
             .client
             .txn(&self.while_leading().and_then(put).build())
             .await?;
-        if answer.succeeded {
+        if response.succeeded {
             Ok(())
         } else {
             Err(Error::NotLeader)
         }
     }
 
-    /// The key of the leader. Empty if the election's name is no text; [`Election::key_bytes`] has it
-    /// then too.
+    /// The leader's key. Empty if it is not UTF-8; see [`Election::key_bytes`].
     pub fn key(&self) -> &str {
         str::from_utf8(&self.key).unwrap_or_default()
     }
 
-    /// The same as bytes.
+    /// The leader's key as bytes.
     pub fn key_bytes(&self) -> &Bytes {
         &self.key
     }
 
-    /// Gives leadership up.
+    /// Gives up leadership.
     ///
     /// # Errors
-    /// What the server refuses; leadership then goes with the session.
+    /// The server rejects the request. Leadership then ends with the session.
     pub async fn resign(self) -> Result<(), Error> {
         let resign = self.while_leading().and_then(delete(&self.key)).build();
         self.client.txn(&resign).await.map(drop)
@@ -310,11 +305,11 @@ impl Election {
     }
 }
 
-/// Follows who leads an election, and with which value.
+/// Observes an election's leader and its value.
 pub struct Observer {
     client: Client,
     prefix: Bytes,
-    /// Events of the leader's key that were not handed out.
+    /// Watches the current leader's key.
     leader: Option<crate::watch::Watcher>,
     pending: Vec<RangeResponse>,
 }
@@ -325,7 +320,7 @@ impl Observer {
         Self::of_bytes(client, name.as_bytes())
     }
 
-    /// [`Observer::new`] with a name of any bytes.
+    /// Like [`Observer::new`], for names that need not be UTF-8.
     pub fn of_bytes(client: &Client, name: &[u8]) -> Self {
         Self {
             client: client.clone(),
@@ -335,11 +330,11 @@ impl Observer {
         }
     }
 
-    /// The next leader or value of the leader, as a range that holds its key. Leaders that came
-    /// and went in between may be left out; the newest never is.
+    /// Waits for the leader or its value to change, and returns the leader's key. Short-lived leaders may be
+    /// skipped, but the latest never is.
     ///
     /// # Errors
-    /// What the server refuses.
+    /// The server rejects the request.
     pub async fn next(&mut self) -> Result<RangeResponse, Error> {
         loop {
             if !self.pending.is_empty() {
@@ -369,7 +364,7 @@ impl Observer {
         }
     }
 
-    /// The leader's key, waiting for one; and the revision at which it was seen.
+    /// Returns the response for the caller, the leader's key, and the revision at which it was read.
     async fn find(&self) -> Result<(RangeResponse, Bytes, i64), Error> {
         let answer = self.client.range(&oldest(&self.prefix)).await?;
         let header = answer.header.unwrap_or_default();
@@ -390,7 +385,7 @@ impl Observer {
             }
         }
         Err(Error::Protocol(
-            "a watch without an end and without a reason",
+            "watch ended without a cancel reason",
         ))
     }
 }
@@ -405,13 +400,13 @@ fn observed(header: ResponseHeader, leader: KeyValue) -> (RangeResponse, Bytes, 
     (response, key, header.revision)
 }
 
-/// Writes the session's key unless it is there, reads `also` in the same transaction, and says at
-/// which revision the key was created.
+/// Creates the session's key if it is absent, and runs `extra_read` in the same transaction. Also returns the
+/// key's create revision.
 async fn enter(
     session: &Session,
     key: &Bytes,
     value: Bytes,
-    also: Option<RangeRequest>,
+    extra_read: Option<RangeRequest>,
 ) -> Result<(TxnResponse, i64), Error> {
     let put = PutRequest {
         key: key.clone(),
@@ -421,27 +416,28 @@ async fn enter(
     };
     let absent = compare_create_revision(key.clone(), CompareResult::Equal, 0);
     let mut txn = Txn::new().when(absent).and_then(put).or_else(single(key));
-    if let Some(also) = also {
-        txn = txn.and_then(also.clone()).or_else(also);
+    if let Some(extra_read) = extra_read {
+        txn = txn.and_then(extra_read.clone()).or_else(extra_read);
     }
-    let answer = session.client.txn(&txn.build()).await?;
-    let revision = if answer.succeeded {
-        answer.header.as_ref().map_or(0, |header| header.revision)
+    let response = session.client.txn(&txn.build()).await?;
+    let revision = if response.succeeded {
+        response.header.as_ref().map_or(0, |header| header.revision)
     } else {
-        let own = first_kv(&answer).ok_or(Error::Protocol("a key that exists was not returned"))?;
+        let own = first_kv(&response).ok_or(Error::Protocol("txn response lacks the session's key"))?;
         own.create_revision
     };
-    Ok((answer, revision))
+    Ok((response, revision))
 }
 
-fn first_kv(answer: &TxnResponse) -> Option<&KeyValue> {
-    match answer.responses.first()?.response.as_ref()? {
+fn first_kv(response: &TxnResponse) -> Option<&KeyValue> {
+    match response.responses.first()?.response.as_ref()? {
         Response::ResponseRange(range) => range.kvs.first(),
         _ => None,
     }
 }
 
-/// Waits until no key below `prefix` is older than `revision`: each time for the youngest of them.
+/// Waits until all keys under `prefix` created before `revision` are deleted, always watching the newest of
+/// them.
 async fn wait_for_older(client: &Client, prefix: &Bytes, revision: i64) -> Result<(), Error> {
     let range = KeyRange::prefix(prefix.clone());
     let request = RangeRequest {
@@ -483,7 +479,6 @@ fn watch_from(range: KeyRange, start_revision: i64) -> WatchCreateRequest {
     }
 }
 
-/// What the keys of all sessions below a name begin with.
 fn below(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
@@ -502,7 +497,6 @@ fn delete(key: &Bytes) -> DeleteRangeRequest {
     }
 }
 
-/// Reads the key below `prefix` that was created first.
 fn oldest(prefix: &Bytes) -> RangeRequest {
     let range = KeyRange::prefix(prefix.clone());
     RangeRequest {

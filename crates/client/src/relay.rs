@@ -1,4 +1,4 @@
-//! Calls made on behalf of another client: its metadata, and messages that stay encoded.
+//! Forwards another client's calls with their metadata, without decoding the messages.
 
 use bytes::Bytes;
 use http::HeaderMap;
@@ -22,12 +22,12 @@ impl Client {
     ) -> Result<RelayedCall, Status> {
         let mut retries = self.pool.len();
         loop {
-            let lent = self.pool.lend(&mut None).await;
-            let failure = match lent.connection.start(path, metadata).await {
+            let pooled = self.pool.lend(&mut None).await;
+            let failure = match pooled.connection.start(path, metadata).await {
                 Ok(call) => return Ok(RelayedCall(call)),
                 Err(failure) => failure,
             };
-            self.pool.discard(&lent).await;
+            self.pool.discard(&pooled).await;
             retries = retries.checked_sub(1).ok_or(failure.into_status())?;
         }
     }

@@ -1,4 +1,4 @@
-//! Snapshots: the whole store of one member, as etcd's database file.
+//! Downloads a member's snapshot in etcd's database format.
 
 use bytes::Bytes;
 use kvorum_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
@@ -10,8 +10,8 @@ use crate::error::Error;
 const SNAPSHOT: Method<SnapshotRequest, SnapshotResponse> =
     Method::new("/etcdserverpb.Maintenance/Snapshot", Retry::Repeatable);
 
-/// A snapshot on its way. It comes from one member at one moment: give the client that member's
-/// endpoint alone. The last 32 bytes are the SHA-256 of all before them.
+/// A snapshot download. A snapshot comes from one member, so use a client with only that member's endpoint.
+/// The last 32 bytes are the SHA-256 of the preceding data.
 ///
 /// ```no_run
 #[doc = include_str!("../docs/snapshot.rs")]
@@ -24,10 +24,10 @@ pub struct Snapshot {
 }
 
 impl Client {
-    /// Asks for a snapshot and waits for its beginning.
+    /// Requests a snapshot and waits for the first chunk.
     ///
     /// # Errors
-    /// What the server refuses. Tried again while nobody serves it.
+    /// The server rejects the request. The call is retried while the server is unavailable.
     pub async fn snapshot(&self) -> Result<Snapshot, Error> {
         let (stream, first) = self.open_answered(&SNAPSHOT, &SnapshotRequest {}).await?;
         let head = first.as_ref();
@@ -42,28 +42,28 @@ impl Client {
 }
 
 impl Snapshot {
-    /// Version of the format, as `3.6.0`; empty from servers before 3.6.
+    /// The storage version, such as `3.6.0`. Empty for servers before 3.6.
     pub fn version(&self) -> &str {
         &self.version
     }
 
-    /// Bytes of the database that are still to come, without the checksum behind them.
+    /// Bytes left to download, excluding the checksum.
     pub fn remaining_bytes(&self) -> u64 {
         self.remaining_bytes
     }
 
-    /// The next bytes; none at the end. Nothing is lost when the future is dropped.
+    /// Returns the next chunk, or `None` at the end. Cancel safe.
     ///
     /// # Errors
-    /// The stream broke. A snapshot cannot be resumed, only asked for again.
+    /// The stream broke. Downloads cannot be resumed.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
-        let part = match self.first.take() {
+        let chunk = match self.first.take() {
             Some(first) => Some(first),
             None => self.stream.receive::<SnapshotResponse>().await?,
         };
-        Ok(part.map(|part| {
-            self.remaining_bytes = part.remaining_bytes;
-            part.blob
+        Ok(chunk.map(|chunk| {
+            self.remaining_bytes = chunk.remaining_bytes;
+            chunk.blob
         }))
     }
 }

@@ -1,8 +1,7 @@
-//! TLS: whom a client trusts, and what it shows of itself.
+//! Client TLS configuration.
 //!
-//! An endpoint with `https://` or `unixs:` always speaks TLS, one with `http://` never, and any
-//! other does if the [`Config`](crate::Config) has a [`Tls`]. Without a CA file the certificates
-//! that the system trusts are trusted.
+//! `https://` and `unixs:` endpoints always use TLS, `http://` endpoints never do, and others do if the
+//! [`Config`](crate::Config) has a [`Tls`]. Without a CA file, the system's root certificates are trusted.
 //!
 //! Source: v3.7.1 `client/v3/config.go`, `newTLSConfig`; `client/v3/internal/endpoint`.
 
@@ -18,22 +17,22 @@ use rustls::sign::SingleCertAndKey;
 use crate::error::Error;
 use crate::trust::{self, bad_file, certificates};
 
-/// What a TLS connection is made of. All that is empty: trust what the system trusts.
+/// TLS options. The default trusts the system's root certificates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsOptions {
-    /// File of the certificates to trust, in PEM.
+    /// PEM file of trusted CA certificates.
     pub ca_file: Option<PathBuf>,
-    /// File of the client's own certificate and those above it, in PEM. Needs a key.
+    /// PEM file of the client certificate chain. Requires `key_file`.
     pub cert_file: Option<PathBuf>,
-    /// File of the key of the client's certificate, in PEM. Needs a certificate.
+    /// PEM file of the client's private key. Requires `cert_file`.
     pub key_file: Option<PathBuf>,
-    /// Name that the server's certificate must bear; without it the host of the endpoint.
+    /// Name to verify in the server's certificate. Defaults to the endpoint's host.
     pub server_name: Option<String>,
-    /// Take any certificate of any server: encrypted, but to whom nobody knows.
+    /// Accepts any server certificate. The connection is encrypted but not authenticated.
     pub skip_verify: bool,
 }
 
-/// A checked set of [`TlsOptions`], its files read.
+/// A TLS configuration loaded from [`TlsOptions`].
 ///
 /// ```no_run
 #[doc = include_str!("../docs/secure.rs")]
@@ -45,10 +44,10 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// Reads the files.
+    /// Loads the certificates and the key.
     ///
     /// # Errors
-    /// [`Error::Tls`] with the file and what is wrong with it.
+    /// [`Error::Tls`] if a file is unreadable or invalid.
     pub fn new(options: &TlsOptions) -> Result<Self, Error> {
         let provider = Arc::new(aws_lc_rs::default_provider());
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
@@ -88,21 +87,21 @@ impl Tls {
         })
     }
 
-    /// What connections of `rustls` are made from.
+    /// The underlying `rustls` configuration.
     pub fn config(&self) -> Arc<ClientConfig> {
         Arc::clone(&self.config)
     }
 
-    /// The name that the certificate of a server at `host` must bear.
+    /// Returns the name to verify in the certificate of the server at `host`.
     ///
     /// # Errors
-    /// What is wrong with it, where it cannot be a name in a certificate.
+    /// The name is neither a valid DNS name nor an IP address.
     pub fn server_name(&self, host: &str) -> Result<ServerName<'static>, String> {
         let name = self.server_name.as_deref().unwrap_or(host);
-        // Brackets belong to the address, a last dot to the notation of DNS.
+        // Certificates contain neither IPv6 brackets nor a trailing dot.
         let bare = name.trim_start_matches('[').trim_end_matches([']', '.']);
         ServerName::try_from(bare.to_owned())
-            .map_err(|_| format!("{bare:?} cannot be the name in a certificate"))
+            .map_err(|_| format!("{bare:?} is not a valid TLS server name"))
     }
 }
 
@@ -110,9 +109,9 @@ impl Tls {
 mod tests {
     use super::*;
 
-    fn check(options: &TlsOptions, complaint: &str) {
-        let error = Tls::new(options).expect_err(complaint).to_string();
-        assert!(error.contains(complaint), "{error}");
+    fn check(options: &TlsOptions, expected: &str) {
+        let error = Tls::new(options).expect_err(expected).to_string();
+        assert!(error.contains(expected), "{error}");
     }
 
     #[test]
@@ -137,7 +136,7 @@ mod tests {
 
     #[test]
     fn a_certificate_is_for_the_host_or_for_the_name_that_was_given() {
-        let tls = Tls::new(&TlsOptions::default()).expect("nothing to read");
+        let tls = Tls::new(&TlsOptions::default()).expect("options without files are valid");
         for host in ["node.example", "127.0.0.1", "[::1]"] {
             assert!(tls.server_name(host).is_ok(), "{host}");
         }
@@ -146,8 +145,8 @@ mod tests {
             server_name: Some("etcd.example".to_owned()),
             ..TlsOptions::default()
         };
-        let tls = Tls::new(&options).expect("nothing to read");
-        let name = tls.server_name("127.0.0.1").expect("a name");
+        let tls = Tls::new(&options).expect("options without files are valid");
+        let name = tls.server_name("127.0.0.1").expect("valid name");
         assert_eq!(name.to_str(), "etcd.example");
     }
 }

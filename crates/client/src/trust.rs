@@ -1,6 +1,6 @@
-//! Whose certificates are taken: those that lead to an authority of a file or of the system.
+//! Loads trusted certificates, from a CA file or the system, and builds verifiers from them.
 //!
-//! Servers that call each other trust as clients do, so these are theirs, too.
+//! The server also uses this module for peer connections.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::error::Error;
 use crate::judged::{self, Finding, PresentedChain};
 use crate::x509_v1;
 
-/// Where systems keep the certificates that they trust, in the order in which Go looks.
+/// System CA bundles, in Go's search order.
 ///
 /// Source: Go 1.25 `crypto/x509/root_linux.go`.
 const SYSTEM_BUNDLES: [&str; 6] = [
@@ -32,17 +32,17 @@ const SYSTEM_BUNDLES: [&str; 6] = [
     "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
     "/etc/ssl/cert.pem",
 ];
-/// Names another bundle of the system.
+/// Overrides the system CA bundle.
 const BUNDLE_VARIABLE: &str = "SSL_CERT_FILE";
 
 pub(crate) fn bad_file(file: &Path, error: &dyn std::fmt::Display) -> Error {
     Error::Tls(format!("{}: {error}", file.display()))
 }
 
-/// Reads the certificates of a file in PEM.
+/// Reads all certificates from a PEM file.
 ///
 /// # Errors
-/// [`Error::Tls`] with the file and what is wrong with it: it cannot be read, or has none.
+/// [`Error::Tls`] if the file is unreadable or contains no certificate.
 pub fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     let bad = |error: &dyn std::fmt::Display| bad_file(file, error);
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_file_iter(file)
@@ -50,7 +50,7 @@ pub fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> 
         .collect();
     let certificates = certificates.map_err(|error| bad(&error))?;
     if certificates.is_empty() {
-        return Err(bad(&"no certificate in it"));
+        return Err(bad(&"no certificate in PEM file"));
     }
     Ok(certificates)
 }
@@ -73,24 +73,24 @@ pub fn certified_key(
     Ok(pair)
 }
 
-/// The certificates of this file, or those of the system, which may be none.
+/// Loads the certificates in `file`, or else the system's roots, which may be empty.
 ///
 /// # Errors
-/// As [`certificates`], of the file.
+/// See [`certificates`].
 pub fn trusted(file: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, Error> {
     if let Some(file) = file {
         return certificates(file);
     }
-    let named = std::env::var_os(BUNDLE_VARIABLE).map(PathBuf::from);
+    let from_env = std::env::var_os(BUNDLE_VARIABLE).map(PathBuf::from);
     let bundles = SYSTEM_BUNDLES.iter().map(PathBuf::from);
-    let mut all = named.into_iter().chain(bundles);
+    let mut all = from_env.into_iter().chain(bundles);
     Ok(all
         .find_map(|file| certificates(&file).ok())
         .unwrap_or_default())
 }
 
-/// Who verifies servers by the certificates of this file, or by those of the system. Takes certificates that lead to one
-/// of them, and one of the file itself: see [`is_named`].
+/// Builds a server verifier that trusts `ca_file`, or else the system's roots. It also accepts a leaf that is
+/// itself in the file; see [`is_named`].
 ///
 /// # Errors
 /// [`Error::Tls`]: the file cannot be used.
@@ -100,14 +100,14 @@ pub fn server_verifier(
 ) -> Result<Arc<dyn ServerCertVerifier>, Error> {
     let trusted = trusted(ca_file)?;
     let mut roots = RootCertStore::empty();
-    // Old bundles have certificates that nobody can use any more; the others count.
+    // Old bundles may contain unparsable certificates, which are skipped.
     let (usable, _) = roots.add_parsable_certificates(trusted.clone());
     if usable == 0 {
         return match ca_file {
             Some(_) => Err(Error::Tls(
                 "no usable certificate in the CA file".to_owned(),
             )),
-            // A system that trusts nobody.
+            // The system has no root certificates.
             None => Ok(judged::server(any_server(provider), |_, _, _| {
                 Err(CertificateError::UnknownIssuer.into())
             })),
@@ -117,36 +117,35 @@ pub fn server_verifier(
     let by_issuer = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider)
         .build()
         .map_err(|error| Error::Tls(error.to_string()))?;
-    let named = ca_file.map(|_| trusted.clone()).unwrap_or_default();
+    let pinned = ca_file.map(|_| trusted.clone()).unwrap_or_default();
     let authorities = Authorities::new(trusted, algorithms);
-    let judge = move |chain: &PresentedChain<'_>, name: &ServerName<'_>, found: Finding| {
-        if !is_named(&named, chain.leaf, &found) {
-            authorities.verify_like_go(chain, Purpose::Server, found)?;
+    let judge = move |chain: &PresentedChain<'_>, name: &ServerName<'_>, result: Finding| {
+        if !is_named(&pinned, chain.leaf, &result) {
+            authorities.verify_like_go(chain, Purpose::Server, result)?;
         }
         verify_server_name(&ParsedCertificate::try_from(chain.leaf)?, name)
     };
     Ok(judged::server_chain(by_issuer, judge))
 }
 
-/// Whether a certificate is one of those that the user named, and nothing else is wrong with it: who names somebody's own
-/// certificate as CA file means that one, even where it calls itself an authority.
+/// Whether the certificate is in `pinned` and was rejected only for being a CA. Putting a leaf in the CA file
+/// means trusting it, even if it has `CA:TRUE`.
 #[must_use]
 pub fn is_named(
-    named: &[CertificateDer<'_>],
+    pinned: &[CertificateDer<'_>],
     certificate: &CertificateDer<'_>,
-    found: &Finding,
+    result: &Finding,
 ) -> bool {
-    is_ca_leaf_error(found) && named.contains(certificate)
+    is_ca_leaf_error(result) && pinned.contains(certificate)
 }
 
-/// Who takes every server: the connection is encrypted, but to whom nobody knows.
+/// Returns a verifier that accepts any certificate. The connection is encrypted but not authenticated.
 #[must_use]
 pub fn any_server(provider: Arc<CryptoProvider>) -> Arc<dyn ServerCertVerifier> {
     Arc::new(TrustAll(provider))
 }
 
-/// Takes every certificate, but not every signature: the server must hold the key of the
-/// certificate that it shows.
+/// Accepts any certificate, but still verifies that the server holds its private key.
 #[derive(Debug)]
 struct TrustAll(Arc<CryptoProvider>);
 

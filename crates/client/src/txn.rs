@@ -1,4 +1,4 @@
-//! Transactions: conditions, and what to do when all of them hold or one does not.
+//! A builder for transactions and their comparisons.
 
 use bytes::Bytes;
 use kvorum_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -37,14 +37,14 @@ impl Txn {
         self
     }
 
-    /// Adds a step for the case that all conditions hold.
+    /// Adds an operation that runs if all conditions hold.
     #[must_use]
     pub fn and_then(mut self, operation: impl Into<Operation>) -> Self {
         self.request.success.push(operation.into().0);
         self
     }
 
-    /// Adds a step for the case that a condition does not hold.
+    /// Adds an operation that runs if any condition fails.
     #[must_use]
     pub fn or_else(mut self, operation: impl Into<Operation>) -> Self {
         self.request.failure.push(operation.into().0);
@@ -57,7 +57,7 @@ impl Txn {
     }
 }
 
-/// One step of a transaction: a range, put, delete or nested transaction.
+/// A transaction operation: range, put, delete or nested transaction.
 #[derive(Clone, Debug)]
 pub struct Operation(RequestOp);
 
@@ -93,7 +93,7 @@ fn compare(
     }
 }
 
-/// Compares the version of `key`: how often it was written since it exists, 0 if it does not.
+/// Compares the version of `key`: the number of writes since its creation, or 0 if it does not exist.
 pub fn compare_version(key: impl Into<Bytes>, result: CompareResult, version: i64) -> Compare {
     compare(
         key.into(),
@@ -113,7 +113,7 @@ pub fn compare_create_revision(
     compare(key.into(), result, CompareTarget::Create, union)
 }
 
-/// Compares the revision that wrote `key` last, 0 if it does not exist.
+/// Compares the revision that last modified `key`, 0 if it does not exist.
 pub fn compare_mod_revision(
     key: impl Into<Bytes>,
     result: CompareResult,
@@ -123,7 +123,7 @@ pub fn compare_mod_revision(
     compare(key.into(), result, CompareTarget::Mod, union)
 }
 
-/// Compares the value of `key`. It never holds for a key that does not exist.
+/// Compares the value of `key`. Always fails if the key does not exist.
 pub fn compare_value(
     key: impl Into<Bytes>,
     result: CompareResult,

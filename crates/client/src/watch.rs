@@ -1,15 +1,13 @@
-//! Watches that outlive the connection.
+//! Watches that resume after a broken connection.
 //!
-//! A [`Watcher`] knows the first revision that its user has not seen. When its stream breaks it
-//! opens another one, on any endpoint, from that revision on: nothing is lost and nothing comes
-//! twice. Only the server can end it: because the revision was compacted, or because the user may
-//! not see the keys.
+//! A [`Watcher`] tracks the next revision to deliver. When its stream breaks, it resumes from there on any
+//! endpoint, so no event is lost or duplicated. The watch only ends if the server cancels it, because the
+//! revision was compacted or permission was denied.
 //!
-//! The revision to resume at is
-//! - the start revision that was asked for,
-//! - if that was 0, the one after the store's revision in the answer to the creation,
-//! - the one after the last event that was handed out,
-//! - the one after the revision of a progress message, as no event up to it is still to come.
+//! It resumes at the latest of:
+//! - the requested start revision or, if that was 0, the revision after the create response,
+//! - the revision after the last delivered event,
+//! - the revision after the last progress notification.
 
 use std::time::Duration;
 
@@ -25,20 +23,19 @@ use crate::error::{Code, Error, NO_LEADER, Status};
 
 const WATCH: Method<WatchRequest, WatchResponse> =
     Method::new("/etcdserverpb.Watch/Watch", Retry::Repeatable);
-/// Pause before a broken stream is replaced.
 const RESUME_PAUSE: Duration = Duration::from_millis(100);
 
-/// Events of a key or range, in order of their revisions.
+/// A stream of events for a key or range, in revision order.
 pub struct Watcher {
     client: Client,
-    /// As the user asked, with the revision to resume at as start revision.
+    /// The original request, with `start_revision` advanced to the resume point.
     request: WatchCreateRequest,
     stream: Option<Stream>,
-    /// Parts of a response that is not complete yet.
+    /// Merged fragments of an incomplete response.
     parts: Option<WatchResponse>,
     /// The server ended the watch.
     ended: bool,
-    /// How often in a row the server did not take the caller's token.
+    /// Consecutive rejections of the auth token.
     refusals: u32,
 }
 
@@ -48,13 +45,13 @@ struct Stream {
 }
 
 impl Client {
-    /// Watches a key or range. The watch is registered on the server when this returns: whatever
-    /// is written later is seen.
+    /// Watches a key or range. Returns once the server has registered the watch, so all later writes are
+    /// observed.
     ///
     /// A watch ID in the request is ignored, as each watcher has its own stream.
     ///
     /// # Errors
-    /// [`Error::WatchCanceled`] when the server refuses it, or a status that is not temporary.
+    /// [`Error::WatchCanceled`] if the server rejects the watch, or another permanent error.
     pub async fn watch(&self, request: WatchCreateRequest) -> Result<Watcher, Error> {
         let mut watcher = Watcher {
             client: self.clone(),
@@ -73,13 +70,13 @@ impl Client {
 }
 
 impl Watcher {
-    /// The next events or progress message; none after the server has ended the watch.
+    /// Returns the next events or progress notification, or `None` once the watch has ended.
     ///
-    /// Nothing is lost when the future is dropped before it is done.
+    /// Cancel safe.
     ///
     /// # Errors
-    /// [`Error::WatchCanceled`] once, when the server ends the watch; or a status that is not
-    /// temporary, such as no leader where one is required.
+    /// [`Error::WatchCanceled`], once, if the server cancels the watch; or a permanent error, such as "no
+    /// leader" when a leader is required.
     pub async fn next(&mut self) -> Result<Option<WatchResponse>, Error> {
         while !self.ended {
             self.ready().await?;
@@ -97,10 +94,10 @@ impl Watcher {
         Ok(None)
     }
 
-    /// Asks the server for a progress message, which [`Watcher::next`] then returns.
+    /// Requests a progress notification, which [`Watcher::next`] then returns.
     ///
     /// # Errors
-    /// As [`Watcher::next`].
+    /// See [`Watcher::next`].
     pub async fn request_progress(&mut self) -> Result<(), Error> {
         let request = WatchRequest {
             request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})),
@@ -113,14 +110,13 @@ impl Watcher {
                 .map(|stream| stream.call.send(&request))
             {
                 Some(Ok(())) => break,
-                // The stream is dead; the next one is asked.
+                // The stream is dead; retry on a new one.
                 _ => self.stream = None,
             }
         }
         Ok(())
     }
 
-    /// Makes sure of a stream on which the watch is registered.
     async fn ready(&mut self) -> Result<(), Error> {
         while !self.ended && !self.stream.as_ref().is_some_and(|stream| stream.created) {
             if self.stream.is_none() {
@@ -136,7 +132,7 @@ impl Watcher {
                 continue;
             };
             if response.canceled {
-                // The reason may be a whole status in text.
+                // The reason may be a formatted gRPC status.
                 let reason = response.cancel_reason.rsplit("desc = ").next();
                 let refusal = Status::new(Code::UNAUTHENTICATED, reason.unwrap_or_default());
                 if self.is_worth_another(&refusal).await {
@@ -148,7 +144,7 @@ impl Watcher {
                 return Err(Error::WatchCanceled(Box::new(response)));
             }
             if !response.created {
-                return Err(Error::Protocol("an event before the watch was created"));
+                return Err(Error::Protocol("event arrived before the watch was created"));
             }
             if self.request.start_revision == 0 {
                 self.request.start_revision = revision(&response) + 1;
@@ -161,7 +157,7 @@ impl Watcher {
         Ok(())
     }
 
-    /// The next message of the stream; none when the stream broke and is to be replaced.
+    /// Returns `None` if the stream broke and must be reopened.
     async fn receive(&mut self) -> Result<Option<WatchResponse>, Error> {
         let Some(stream) = &mut self.stream else {
             return Ok(None);
@@ -186,7 +182,6 @@ impl Watcher {
         Ok(None)
     }
 
-    /// Whether the watch may be taken with a new token after this refusal.
     async fn is_worth_another(&mut self, status: &Status) -> bool {
         let used = self
             .stream
@@ -196,14 +191,14 @@ impl Watcher {
         self.refusals <= NEW_TOKENS_MAX && self.client.is_worth_another(used.as_ref(), status).await
     }
 
-    /// Puts parts together, drops what was seen before, and remembers where to resume.
+    /// Merges fragments, drops duplicate events and advances the resume revision.
     fn complete(&mut self, response: WatchResponse) -> Option<WatchResponse> {
         let mut response = match self.parts.take() {
             None => response,
-            Some(mut parts) => {
-                parts.events.extend(response.events);
-                parts.fragment = response.fragment;
-                parts
+            Some(mut merged) => {
+                merged.events.extend(response.events);
+                merged.fragment = response.fragment;
+                merged
             }
         };
         if response.fragment {
@@ -215,13 +210,13 @@ impl Watcher {
         let mod_revision =
             |event: &kvorum_proto::mvccpb::Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
         response.events.retain(|event| mod_revision(event) >= first);
-        let seen = match response.events.last() {
+        let last_revision = match response.events.last() {
             Some(event) => mod_revision(event),
-            // All of it was seen before.
+            // All events were duplicates.
             None if events_before > 0 => return None,
             None => revision(&response),
         };
-        self.request.start_revision = first.max(seen + 1);
+        self.request.start_revision = first.max(last_revision + 1);
         Some(response)
     }
 }
@@ -240,7 +235,7 @@ mod tests {
     use crate::client::Config;
 
     fn watcher(start_revision: i64) -> Watcher {
-        let client = Client::new(&Config::new(["127.0.0.1:1"])).expect("a client");
+        let client = Client::new(&Config::new(["127.0.0.1:1"])).expect("valid client config");
         let request = WatchCreateRequest {
             key: Bytes::from_static(b"k"),
             start_revision,
@@ -275,21 +270,21 @@ mod tests {
         }
     }
 
-    /// Revisions of the events handed out, and where the watcher would resume.
-    fn check(watcher: &mut Watcher, response: WatchResponse, handed: Option<&[i64]>, resumes: i64) {
+    /// Checks the revisions of the delivered events and the resume revision.
+    fn check(watcher: &mut Watcher, response: WatchResponse, delivered: Option<&[i64]>, resume_revision: i64) {
         let complete = watcher.complete(response);
         let revisions = complete.map(|response| {
             let kvs = response.events.into_iter().filter_map(|event| event.kv);
             kvs.map(|kv| kv.mod_revision).collect::<Vec<_>>()
         });
-        assert_eq!(revisions.as_deref(), handed);
-        assert_eq!(watcher.request.start_revision, resumes);
+        assert_eq!(revisions.as_deref(), delivered);
+        assert_eq!(watcher.request.start_revision, resume_revision);
     }
 
     #[test]
     fn resumes_after_the_last_event_and_never_repeats_one() {
         let mut watcher = watcher(5);
-        // The store is ahead of the events: what lies between is still to come.
+        // The header revision is ahead of the events, so more may follow.
         check(&mut watcher, response(20, &[5, 6], false), Some(&[5, 6]), 7);
         check(&mut watcher, response(20, &[5, 6], false), None, 7);
         check(
@@ -304,7 +299,7 @@ mod tests {
     fn progress_moves_the_point_of_resumption() {
         let mut watcher = watcher(5);
         check(&mut watcher, response(30, &[], false), Some(&[]), 31);
-        // An older one does not move it back.
+        // A stale notification does not move it back.
         check(&mut watcher, response(8, &[], false), Some(&[]), 31);
     }
 

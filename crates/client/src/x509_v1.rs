@@ -49,7 +49,7 @@ pub(crate) fn retry_tls12(
     let schemes = aws_lc_rs::default_provider()
         .signature_verification_algorithms
         .mapping;
-    // A scheme of TLS 1.2 does not name the curve, so it stands for several algorithms.
+    // A TLS 1.2 signature scheme does not specify the curve, so it maps to several algorithms.
     schemes
         .iter()
         .filter(|(scheme, _)| *scheme == signed.scheme)

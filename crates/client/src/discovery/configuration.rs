@@ -5,47 +5,42 @@
 use std::net::{IpAddr, SocketAddr, SocketAddrV6};
 use std::time::Duration;
 
-/// Where the system says which name servers to ask.
 const RESOLV_CONF: &str = "/etc/resolv.conf";
-/// Where the kernel tells the name of this host.
 const HOST_NAME: &str = "/proc/sys/kernel/hostname";
-/// Port of name servers.
 const DNS_PORT: u16 = 53;
-/// More name servers than this are ignored, as by every resolver.
+/// Additional name servers are ignored, as in other resolvers.
 const SERVERS_MAX: usize = 3;
 const NDOTS_MAX: usize = 15;
-/// Longest name, with the point at its end.
+/// Includes the trailing dot.
 const NAME_BYTES_MAX: usize = 254;
 
-/// Which name servers to ask, how, and for which names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Configuration {
-    /// At least one.
+    /// Never empty.
     pub(super) servers: Vec<SocketAddr>,
-    /// Domains in which an incomplete name is looked for, without the point at their end.
+    /// Search domains, without trailing dots.
     pub(super) search: Vec<String>,
-    /// A name with so many points is first tried as it is.
+    /// Names with at least this many dots are tried as absolute names first.
     pub(super) ndots: usize,
-    /// How long to wait for one answer.
+    /// Timeout per query.
     pub(super) timeout: Duration,
-    /// How often each server is asked, at least once.
+    /// Attempts per server, at least 1.
     pub(super) attempts: usize,
-    /// Whether each question begins with the next server.
+    /// Whether to pick the first server round-robin.
     pub(super) rotate: bool,
-    /// Whether questions go by TCP only.
     pub(super) tcp_only: bool,
 }
 
 impl Configuration {
-    /// The system's configuration; without the file, a name server on this host.
+    /// Falls back to a name server on localhost if the file is missing.
     pub(super) fn of_system() -> Self {
-        // Files of a few lines: not worth a thread of their own.
+        // These files are tiny, so blocking reads are fine.
         let text = std::fs::read(RESOLV_CONF).unwrap_or_default();
         let host = std::fs::read_to_string(HOST_NAME).unwrap_or_default();
         Self::parse(&String::from_utf8_lossy(&text), host.trim())
     }
 
-    /// `host` is the name of this host, whose domain is searched unless the text names others.
+    /// `host` is the local host name. Its domain is the default search list.
     pub(super) fn parse(text: &str, host: &str) -> Self {
         let mut this = Self {
             servers: Vec::new(),
@@ -62,7 +57,7 @@ impl Configuration {
                 Some("nameserver") if this.servers.len() < SERVERS_MAX => {
                     this.servers.extend(words.next().and_then(server));
                 }
-                // The last one of both kinds counts.
+                // The last `domain` or `search` line wins.
                 Some("domain") => {
                     if let Some(domain) = words.next() {
                         this.search = domains([domain]);
@@ -96,25 +91,25 @@ impl Configuration {
         }
     }
 
-    /// The whole names to ask for, in order, when somebody looks for `name`. A point at its end says that it is whole.
+    /// Returns the fully qualified names to query for `name`, in order.
     pub(super) fn names(&self, name: &str) -> Vec<String> {
         let mut names = Vec::new();
         if name.ends_with('.') {
             names.push(name.to_owned());
         } else {
-            let found = self.search.iter();
-            names.extend(found.map(|domain| format!("{name}.{domain}.")));
+            let search_list = self.search.iter();
+            names.extend(search_list.map(|domain| format!("{name}.{domain}.")));
             let has_dots = name.matches('.').count() >= self.ndots;
-            let place = if has_dots { 0 } else { names.len() };
-            names.insert(place, format!("{name}."));
+            let index = if has_dots { 0 } else { names.len() };
+            names.insert(index, format!("{name}."));
         }
-        // Name servers must not hear of hidden services (RFC 7686).
+        // `.onion` names must not leak to DNS (RFC 7686).
         names.retain(|name| name.len() <= NAME_BYTES_MAX && !name.ends_with(".onion."));
         names
     }
 }
 
-/// The leading digits, as Go reads them: 0 without any.
+/// Returns 0 if there are no leading digits, like Go.
 fn number(text: &str) -> usize {
     let end = text.find(|letter: char| !letter.is_ascii_digit());
     let digits = &text[..end.unwrap_or(text.len())];
@@ -132,7 +127,7 @@ fn domains<'a>(words: impl IntoIterator<Item = &'a str>) -> Vec<String> {
         .collect()
 }
 
-/// The address of a name server. A link-local one names its interface: `fe80::1%eth0`.
+/// Link-local addresses include their interface: `fe80::1%eth0`.
 fn server(word: &str) -> Option<SocketAddr> {
     let Some((address, zone)) = word.split_once('%') else {
         return Some(SocketAddr::new(word.parse().ok()?, DNS_PORT));
@@ -154,7 +149,7 @@ mod tests {
     use super::*;
 
     fn addresses(texts: &[&str]) -> Vec<SocketAddr> {
-        let parse = |text: &&str| text.parse().expect("an address");
+        let parse = |text: &&str| text.parse().expect("valid address");
         texts.iter().map(parse).collect()
     }
 

@@ -1,4 +1,4 @@
-//! Asks the name servers of the configuration, one after another, by UDP and where an answer does not fit by TCP.
+//! Queries the configured name servers in order over UDP, and over TCP if the response is truncated.
 //!
 //! Source: Go 1.26 `net`, `Resolver.lookup` and `Resolver.tryOneName`.
 
@@ -14,11 +14,11 @@ use tokio::time::timeout;
 use super::configuration::Configuration;
 use super::message::{Question, Refusal, UDP_BYTES_MAX, is_truncated, records};
 
-/// How many names were asked for with the option `rotate`.
+/// Round-robin counter for the `rotate` option.
 static ROTATED: AtomicUsize = AtomicUsize::new(0);
 
-/// The records of a name that are of one kind, as `read` reads them in an answer at the place of their data; or which
-/// server was asked last and what went wrong.
+/// Returns the records of type `kind`. `read` parses one record, given the response and the offset of its
+/// data. Errors name the last server tried.
 pub(super) async fn look_up<T>(
     configuration: &Configuration,
     name: &str,
@@ -26,10 +26,10 @@ pub(super) async fn look_up<T>(
     read: impl Fn(&[u8], usize) -> Option<T>,
 ) -> Result<Vec<T>, String> {
     let mut failure = ": no such host".to_owned();
-    for whole in configuration.names(name) {
-        match look_up_whole(configuration, &whole, kind, &read).await {
+    for fqdn in configuration.names(name) {
+        match look_up_whole(configuration, &fqdn, kind, &read).await {
             Ok(records) => return Ok(records),
-            // The next name may exist, even where nobody could tell about this one.
+            // Even after a server failure, the next candidate may resolve.
             Err(reason) => failure = reason,
         }
     }
@@ -47,23 +47,23 @@ async fn look_up_whole<T>(
         false => 0,
     };
     let mut failure = ": no such host".to_owned();
-    // An answer must repeat the id, which nobody is to guess.
+    // Query IDs must be unpredictable to prevent spoofing.
     let secret = RandomState::new();
     let servers = &configuration.servers;
     for number in 0..servers.len() * configuration.attempts {
         let server = servers[(first + number) % servers.len()];
         let id = secret.hash_one(number) as u16;
-        let Some(question) = Question::new(id, name, kind) else {
+        let Some(query) = Question::new(id, name, kind) else {
             break;
         };
-        let refusal = match ask(configuration, server, &question).await {
-            Ok(answer) => match records(&answer, kind, &read) {
+        let lookup_error = match ask(configuration, server, &query).await {
+            Ok(response) => match records(&response, kind, &read) {
                 Ok(records) => return Ok(records),
-                Err(refusal) => refusal,
+                Err(lookup_error) => lookup_error,
             },
             Err(error) => Refusal::Other(error.to_string()),
         };
-        match refusal {
+        match lookup_error {
             Refusal::NoSuchHost => return Err(format!(" on {server}: no such host")),
             Refusal::Other(reason) => failure = format!(" on {server}: {reason}"),
         }
@@ -71,54 +71,54 @@ async fn look_up_whole<T>(
     Err(failure)
 }
 
-/// Each way of asking has the whole time for itself.
+/// UDP and TCP each get the full timeout.
 async fn ask(
     configuration: &Configuration,
     server: SocketAddr,
-    question: &Question,
+    query: &Question,
 ) -> io::Result<Vec<u8>> {
-    let late = |_| io::Error::new(io::ErrorKind::TimedOut, "i/o timeout");
+    let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "i/o timeout");
     if !configuration.tcp_only {
-        let answer = timeout(configuration.timeout, ask_by_udp(server, question)).await;
-        let answer = answer.map_err(late)??;
-        if !is_truncated(&answer) {
-            return Ok(answer);
+        let response = timeout(configuration.timeout, ask_by_udp(server, query)).await;
+        let response = response.map_err(timed_out)??;
+        if !is_truncated(&response) {
+            return Ok(response);
         }
     }
-    let answer = timeout(configuration.timeout, ask_by_tcp(server, question)).await;
-    answer.map_err(late)?
+    let response = timeout(configuration.timeout, ask_by_tcp(server, query)).await;
+    response.map_err(timed_out)?
 }
 
-async fn ask_by_udp(server: SocketAddr, question: &Question) -> io::Result<Vec<u8>> {
+async fn ask_by_udp(server: SocketAddr, query: &Question) -> io::Result<Vec<u8>> {
     let local: IpAddr = match server {
         SocketAddr::V4(_) => [0, 0, 0, 0].into(),
         SocketAddr::V6(_) => [0u16; 8].into(),
     };
     let socket = UdpSocket::bind((local, 0)).await?;
-    // From here on only this server's answers arrive.
+    // A connected socket only receives datagrams from this server.
     socket.connect(server).await?;
-    socket.send(question.bytes()).await?;
-    let mut answer = vec![0; UDP_BYTES_MAX.into()];
+    socket.send(query.bytes()).await?;
+    let mut response = vec![0; UDP_BYTES_MAX.into()];
     loop {
-        let length = socket.recv(&mut answer).await?;
-        // What else arrives may be forged: the true answer can still come.
-        if question.is_answered_by(&answer[..length]) {
-            answer.truncate(length);
-            return Ok(answer);
+        let length = socket.recv(&mut response).await?;
+        // Ignore mismatches: they may be spoofed, and the real response can still arrive.
+        if query.is_answered_by(&response[..length]) {
+            response.truncate(length);
+            return Ok(response);
         }
     }
 }
 
-async fn ask_by_tcp(server: SocketAddr, question: &Question) -> io::Result<Vec<u8>> {
+async fn ask_by_tcp(server: SocketAddr, query: &Question) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(server).await?;
-    let bytes = question.bytes();
+    let bytes = query.bytes();
     let length = (bytes.len() as u16).to_be_bytes();
     stream.write_all(&[&length, bytes].concat()).await?;
     let length = stream.read_u16().await?;
-    let mut answer = vec![0; length.into()];
-    stream.read_exact(&mut answer).await?;
-    if question.is_answered_by(&answer) {
-        Ok(answer)
+    let mut response = vec![0; length.into()];
+    stream.read_exact(&mut response).await?;
+    if query.is_answered_by(&response) {
+        Ok(response)
     } else {
         Err(io::Error::other("invalid DNS response"))
     }

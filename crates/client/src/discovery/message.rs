@@ -1,65 +1,60 @@
-//! Questions to name servers and their answers, in bytes.
+//! The DNS wire format.
 //!
-//! Source: RFC 1035, RFC 2782, RFC 6891. Nothing in an answer is trusted: whatever does not fit is a refusal.
+//! Responses are untrusted: anything malformed is an error.
+//!
+//! Source: RFC 1035, RFC 2782, RFC 6891.
 
-/// Number of the record type PTR, which gives an address its names.
+/// Record type for reverse lookups.
 pub(super) const PTR: u16 = 12;
-/// Number of the record type SRV.
 pub(super) const SRV: u16 = 33;
-/// Number of the record type of an extension, which says how long an answer may be.
+/// EDNS pseudo-record, which advertises the maximum response size.
 const OPT: u16 = 41;
-/// Number of the class of the internet.
 const INTERNET: u16 = 1;
-/// Bytes of the head of a question or answer.
 const HEAD_BYTES: usize = 12;
-/// Longest answer by UDP, in bytes: what reaches everybody in one packet.
+/// Largest UDP response that avoids IP fragmentation.
 pub(super) const UDP_BYTES_MAX: u16 = 1232;
-/// How many jumps a compressed name may make; more is a loop.
+/// Limit on labels and compression pointers per name, to stop pointer loops.
 const JUMPS_MAX: usize = 64;
 
-/// A place where a service is offered.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Service {
     /// Lower comes first.
     pub(super) priority: u16,
-    /// Share among those of one priority; the higher one comes first here.
+    /// Among records of equal priority, higher weights come first.
     pub(super) weight: u16,
     pub(super) port: u16,
     pub(super) target: String,
 }
 
 impl Service {
-    /// The record whose data stand at a place of an answer.
-    pub(super) fn read(answer: &[u8], data: usize) -> Option<Self> {
+    /// Parses the record data at offset `data`.
+    pub(super) fn read(response: &[u8], data: usize) -> Option<Self> {
         Some(Self {
-            priority: number(answer, data)?,
-            weight: number(answer, data + 2)?,
-            port: number(answer, data + 4)?,
-            target: name(answer, data + 6)?.0,
+            priority: number(response, data)?,
+            weight: number(response, data + 2)?,
+            port: number(response, data + 4)?,
+            target: name(response, data + 6)?.0,
         })
     }
 }
 
-/// Why an answer holds no records.
 #[derive(Debug, PartialEq)]
 pub(super) enum Refusal {
-    /// There are none, and other servers would say the same.
+    /// The records do not exist, so there is no point in trying other servers.
     NoSuchHost,
-    /// This server does not know.
+    /// This server failed, but another may succeed.
     Other(String),
 }
 
-/// A question for the records of a name that are of one kind.
 pub(super) struct Question {
     bytes: Vec<u8>,
-    /// Where the extension begins, which no answer repeats.
+    /// End of the question section, which the response must echo.
     end: usize,
 }
 
 impl Question {
-    /// `None` if that is no name.
+    /// Returns `None` if `name` is not a valid DNS name.
     pub(super) fn new(id: u16, name: &str, kind: u16) -> Option<Self> {
-        /// Asks the server to go on asking others.
         const RECURSION_DESIRED: u16 = 0x0100;
         let mut bytes = Vec::with_capacity(HEAD_BYTES + name.len() + 17);
         for number in [id, RECURSION_DESIRED, 1, 0, 0, 1] {
@@ -74,7 +69,7 @@ impl Question {
         bytes.extend(kind.to_be_bytes());
         bytes.extend(INTERNET.to_be_bytes());
         let end = bytes.len();
-        // Root name, type, length of answers, and nothing more to say.
+        // OPT record: root name, type, maximum response size, no options.
         bytes.push(0);
         for number in [OPT, UDP_BYTES_MAX, 0, 0, 0] {
             bytes.extend(number.to_be_bytes());
@@ -86,32 +81,31 @@ impl Question {
         &self.bytes
     }
 
-    /// Whether these bytes answer this question, and none that somebody else asked.
-    pub(super) fn is_answered_by(&self, answer: &[u8]) -> bool {
+    /// Whether the response has this query's ID and question.
+    pub(super) fn is_answered_by(&self, response: &[u8]) -> bool {
         const IS_ANSWER: u8 = 0x80;
-        let asked = HEAD_BYTES..self.end;
-        answer.len() >= self.end
-            && answer[..2] == self.bytes[..2]
-            && answer[2] & IS_ANSWER != 0
-            && answer[asked.clone()].eq_ignore_ascii_case(&self.bytes[asked])
+        let section = HEAD_BYTES..self.end;
+        response.len() >= self.end
+            && response[..2] == self.bytes[..2]
+            && response[2] & IS_ANSWER != 0
+            && response[section.clone()].eq_ignore_ascii_case(&self.bytes[section])
     }
 }
 
-/// Whether the server has left something out because it did not fit.
-pub(super) fn is_truncated(answer: &[u8]) -> bool {
-    answer.get(2).is_some_and(|flags| flags & 0x02 != 0)
+pub(super) fn is_truncated(response: &[u8]) -> bool {
+    response.get(2).is_some_and(|flags| flags & 0x02 != 0)
 }
 
-/// The records of an answer that are of one kind. The names that lead to them (CNAME) are passed over.
+/// Returns the records of type `kind`, skipping others such as CNAME.
 pub(super) fn records<T>(
-    answer: &[u8],
+    response: &[u8],
     kind: u16,
     read: impl Fn(&[u8], usize) -> Option<T>,
 ) -> Result<Vec<T>, Refusal> {
-    /// The server answers for the domain, or asks others: its "nothing" counts.
+    /// An empty response is only conclusive if the AA or RA flag is set.
     const KNOWS: u16 = 0x0480;
     let malformed = || Refusal::Other("cannot unmarshal DNS message".to_owned());
-    let number = |at: usize| number(answer, at);
+    let number = |at: usize| number(response, at);
     let flags = number(2).ok_or_else(malformed)?;
     match flags & 0xf {
         0 => {}
@@ -125,18 +119,18 @@ pub(super) fn records<T>(
     }
     let mut at = HEAD_BYTES;
     for _ in 0..questions {
-        at = name(answer, at).ok_or_else(malformed)?.1 + 4;
+        at = name(response, at).ok_or_else(malformed)?.1 + 4;
     }
     let mut records = Vec::new();
     for _ in 0..answers {
-        // Type, class, age and length stand before the data.
-        let fixed = name(answer, at).ok_or_else(malformed)?.1;
+        // Type, class, TTL and length precede the data.
+        let fixed = name(response, at).ok_or_else(malformed)?.1;
         let found = number(fixed).ok_or_else(malformed)?;
         let length = number(fixed + 8).ok_or_else(malformed)?;
         let data = fixed + 10;
         at = data + usize::from(length);
         if found == kind {
-            records.push(read(answer, data).ok_or_else(malformed)?);
+            records.push(read(response, data).ok_or_else(malformed)?);
         }
     }
     if records.is_empty() {
@@ -145,24 +139,23 @@ pub(super) fn records<T>(
     Ok(records)
 }
 
-/// The number at a place of an answer.
-fn number(answer: &[u8], at: usize) -> Option<u16> {
-    let bytes = answer.get(at..at + 2)?;
+fn number(response: &[u8], at: usize) -> Option<u16> {
+    let bytes = response.get(at..at + 2)?;
     Some(u16::from_be_bytes([bytes[0], bytes[1]]))
 }
 
-/// The name at a place of an answer, with a point at its end, and the place behind it. Empty for the root.
-pub(super) fn name(answer: &[u8], start: usize) -> Option<(String, usize)> {
+/// Returns the name at `start`, with a trailing dot, and the offset after it. The root name is empty.
+pub(super) fn name(response: &[u8], start: usize) -> Option<(String, usize)> {
     let mut text = String::new();
     let mut at = start;
-    let mut behind = None;
+    let mut end = None;
     for _ in 0..JUMPS_MAX {
-        let length = *answer.get(at)?;
+        let length = *response.get(at)?;
         match length {
-            0 => return Some((text, behind.unwrap_or(at + 1))),
+            0 => return Some((text, end.unwrap_or(at + 1))),
             1..=63 => {
-                let label = answer.get(at + 1..at + 1 + usize::from(length))?;
-                // What else a label may hold would mean something in a URL or a list of members.
+                let label = response.get(at + 1..at + 1 + usize::from(length))?;
+                // Other characters could be interpreted as syntax in a URL or member list.
                 let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_".contains(byte);
                 if !label.iter().all(is_plain) {
                     return None;
@@ -171,10 +164,10 @@ pub(super) fn name(answer: &[u8], start: usize) -> Option<(String, usize)> {
                 text.push('.');
                 at += 1 + usize::from(length);
             }
-            // The rest of the name stands elsewhere.
+            // Compression pointer.
             0xc0.. => {
-                let low = *answer.get(at + 1)?;
-                behind = behind.or(Some(at + 2));
+                let low = *response.get(at + 1)?;
+                end = end.or(Some(at + 2));
                 at = usize::from(length & 0x3f) << 8 | usize::from(low);
             }
             _ => return None,
@@ -187,10 +180,10 @@ pub(super) fn name(answer: &[u8], start: usize) -> Option<(String, usize)> {
 pub(super) mod tests {
     use super::*;
 
-    /// An answer with these services, their names compressed against the question; without any, there is no such name.
-    pub(in super::super) fn answer(question: &[u8], services: &[(u16, u16, u16, &str)]) -> Vec<u8> {
-        let end = name(question, HEAD_BYTES).expect("a name").1 + 4;
-        let mut bytes = question[..end].to_vec();
+    /// Builds a response with these SRV records and compressed names, or NXDOMAIN if there are none.
+    pub(in super::super) fn answer(query: &[u8], services: &[(u16, u16, u16, &str)]) -> Vec<u8> {
+        let end = name(query, HEAD_BYTES).expect("valid name").1 + 4;
+        let mut bytes = query[..end].to_vec();
         bytes[2] = 0x81;
         bytes[3] = if services.is_empty() { 0x83 } else { 0x80 };
         bytes[7] = services.len() as u8;
@@ -211,7 +204,7 @@ pub(super) mod tests {
     }
 
     fn question() -> Question {
-        Question::new(1, "_etcd-client._tcp.example.com.", SRV).expect("a name")
+        Question::new(1, "_etcd-client._tcp.example.com.", SRV).expect("valid name")
     }
 
     #[test]
@@ -237,7 +230,7 @@ pub(super) mod tests {
             let odd = answer(question.bytes(), &[(1, 1, 1, target)]);
             assert!(records(&odd, SRV, Service::read).is_err(), "{target}");
         }
-        // A name that leads back to itself.
+        // A compression pointer that points to itself.
         let mut looped = good.clone();
         looped[HEAD_BYTES] = 0xc0;
         looped[HEAD_BYTES + 1] = HEAD_BYTES as u8;
@@ -274,13 +267,13 @@ pub(super) mod tests {
         assert!(question.is_answered_by(&good.to_ascii_uppercase()));
         assert!(
             !question.is_answered_by(question.bytes()),
-            "the question itself"
+            "a query must not match as its own response"
         );
         assert!(!question.is_answered_by(&good[..20]));
-        for place in [0, 1, HEAD_BYTES + 1, question.end - 3] {
+        for offset in [0, 1, HEAD_BYTES + 1, question.end - 3] {
             let mut other = good.clone();
-            other[place] ^= 1;
-            assert!(!question.is_answered_by(&other), "{place}");
+            other[offset] ^= 1;
+            assert!(!question.is_answered_by(&other), "{offset}");
         }
     }
 }

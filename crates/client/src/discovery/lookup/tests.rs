@@ -1,4 +1,4 @@
-//! Name servers of the test's own, on ports of this host, and what they are asked for.
+//! Lookup tests against mock name servers on localhost.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -9,14 +9,13 @@ use super::super::message::tests::answer;
 use super::super::message::{SRV, Service, name};
 use super::*;
 
-/// What a name server does with a question.
 #[derive(Clone, Copy)]
 enum Manner {
-    /// It knows one name.
+    /// Resolves only this name.
     Knows(&'static str),
-    /// As `Knows`, but the answer fits into TCP only.
+    /// Like `Resolves`, but UDP responses are truncated.
     KnowsMuch(&'static str),
-    /// It answers with this code.
+    /// Responds with this RCODE.
     Refuses(u8),
     Silent,
 }
@@ -25,20 +24,20 @@ struct Server {
     manner: Manner,
     udp: UdpSocket,
     tcp: TcpListener,
-    /// The names that it was asked for; those by TCP say so.
+    /// Queried names, prefixed with `tcp ` for TCP queries.
     asked: RefCell<Vec<String>>,
 }
 
 impl Server {
-    async fn new(manner: Manner) -> Self {
+    async fn new(behavior: Manner) -> Self {
         loop {
-            let tcp = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-            let address = tcp.local_addr().expect("its address");
-            // The same port by UDP may belong to somebody else.
+            let tcp = TcpListener::bind("127.0.0.1:0").await.expect("failed to bind");
+            let address = tcp.local_addr().expect("socket is bound");
+            // The UDP port with the same number may be in use.
             if let Ok(udp) = UdpSocket::bind(address).await {
                 let asked = RefCell::default();
                 return Self {
-                    manner,
+                    manner: behavior,
                     udp,
                     tcp,
                     asked,
@@ -47,80 +46,80 @@ impl Server {
         }
     }
 
-    fn note(&self, way: &str, question: &[u8]) {
-        let (name, _) = name(question, 12).expect("a name");
-        self.asked.borrow_mut().push(format!("{way}{name}"));
+    fn note(&self, prefix: &str, query: &[u8]) {
+        let (name, _) = name(query, 12).expect("valid name");
+        self.asked.borrow_mut().push(format!("{prefix}{name}"));
     }
 
-    fn answer(&self, question: &[u8], by_tcp: bool) -> Option<Vec<u8>> {
-        let (asked, _) = name(question, 12).expect("a name");
-        let nothing = |flags: [u8; 2]| {
-            let mut answer = answer(question, &[]);
+    fn answer(&self, query: &[u8], by_tcp: bool) -> Option<Vec<u8>> {
+        let (queried, _) = name(query, 12).expect("valid name");
+        let empty_response = |flags: [u8; 2]| {
+            let mut answer = answer(query, &[]);
             answer[2..4].copy_from_slice(&flags);
             Some(answer)
         };
         match self.manner {
             Manner::Silent => None,
-            Manner::Refuses(code) => nothing([0x81, 0x80 | code]),
-            Manner::KnowsMuch(known) if asked == known && !by_tcp => nothing([0x83, 0x80]),
-            Manner::Knows(known) | Manner::KnowsMuch(known) if asked == known => {
-                Some(answer(question, &[(1, 1, 2379, "a")]))
+            Manner::Refuses(code) => empty_response([0x81, 0x80 | code]),
+            Manner::KnowsMuch(known) if queried == known && !by_tcp => empty_response([0x83, 0x80]),
+            Manner::Knows(known) | Manner::KnowsMuch(known) if queried == known => {
+                Some(answer(query, &[(1, 1, 2379, "a")]))
             }
-            Manner::Knows(_) | Manner::KnowsMuch(_) => nothing([0x81, 0x83]),
+            Manner::Knows(_) | Manner::KnowsMuch(_) => empty_response([0x81, 0x83]),
         }
     }
 
     async fn serve(&self) {
-        let mut question = [0; 512];
+        let mut query = [0; 512];
         loop {
             tokio::select! {
-                received = self.udp.recv_from(&mut question) => {
-                    let (length, from) = received.expect("a question");
-                    self.note("", &question[..length]);
-                    if let Some(answer) = self.answer(&question[..length], false) {
-                        self.udp.send_to(&answer, from).await.expect("sent");
+                received = self.udp.recv_from(&mut query) => {
+                    let (length, from) = received.expect("failed to read query");
+                    self.note("", &query[..length]);
+                    if let Some(response) = self.answer(&query[..length], false) {
+                        self.udp.send_to(&response, from).await.expect("failed to send");
                     }
                 }
                 accepted = self.tcp.accept() => {
-                    let (mut stream, _) = accepted.expect("a connection");
-                    let length = stream.read_u16().await.expect("a length");
-                    let question = &mut question[..length.into()];
-                    stream.read_exact(question).await.expect("a question");
-                    self.note("tcp ", question);
-                    let answer = self.answer(question, true).expect("an answer");
-                    stream.write_u16(answer.len() as u16).await.expect("sent");
-                    stream.write_all(&answer).await.expect("sent");
+                    let (mut stream, _) = accepted.expect("failed to accept");
+                    let length = stream.read_u16().await.expect("failed to read length");
+                    let query = &mut query[..length.into()];
+                    stream.read_exact(query).await.expect("failed to read query");
+                    self.note("tcp ", query);
+                    let response = self.answer(query, true).expect("failed to respond");
+                    stream.write_u16(response.len() as u16).await.expect("failed to send");
+                    stream.write_all(&response).await.expect("failed to send");
                 }
             }
         }
     }
 
-    /// What it was asked for, questions included that arrived when nobody waited any more.
+    /// Includes queries that are still unread in the socket.
     fn asked(self) -> Vec<String> {
-        let socket = self.udp.into_std().expect("a socket");
-        let mut question = [0; 512];
+        let socket = self.udp.into_std().expect("failed to set up socket");
+        let mut query = [0; 512];
         let mut asked = self.asked.into_inner();
-        while let Ok(length) = socket.recv(&mut question) {
-            asked.push(name(&question[..length], 12).expect("a name").0);
+        while let Ok(length) = socket.recv(&mut query) {
+            asked.push(name(&query[..length], 12).expect("valid name").0);
         }
         asked
     }
 }
 
-/// Looks for `_etcd._tcp.x` on two servers: the target of the first record or the error, in which the second server is called
-/// SECOND, and what each was asked for.
-fn check(manners: [Manner; 2], lines: &str, found: Result<&str, &str>, asked: [&[&str]; 2]) {
+/// Looks up `_etcd._tcp.x` on two servers. `expected` is the first record's target, or the error with the
+/// second server's address replaced by SECOND.
+fn check(behaviors: [Manner; 2], resolv_conf: &str, expected: Result<&str, &str>, expected_queries: [&[&str]; 2]) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .expect("a runtime");
+        .expect("failed to build runtime");
     runtime.block_on(async {
-        let [first, second] = manners;
+        let [first, second] = behaviors;
         let [first, second] = [Server::new(first).await, Server::new(second).await];
-        let mut configuration = Configuration::parse(lines, "");
-        let addresses = [&first, &second].map(|it| it.udp.local_addr().expect("an address"));
+        let mut configuration = Configuration::parse(resolv_conf, "");
+        let addresses = [&first, &second].map(|it| it.udp.local_addr().expect("valid address"));
         configuration.servers = addresses.to_vec();
-        if matches!(manners[0], Manner::Silent) {
+        if matches!(behaviors[0], Manner::Silent) {
             configuration.timeout = Duration::from_millis(20);
         }
         let outcome = tokio::select! {
@@ -131,8 +130,8 @@ fn check(manners: [Manner; 2], lines: &str, found: Result<&str, &str>, asked: [&
         let outcome = outcome
             .map(|services| services[0].target.clone())
             .map_err(|error| error.replace(&name, "SECOND"));
-        assert_eq!(outcome.as_deref().map_err(String::as_str), found, "{lines}");
-        assert_eq!([first.asked(), second.asked()], asked, "{lines}");
+        assert_eq!(outcome.as_deref().map_err(String::as_str), expected, "{resolv_conf}");
+        assert_eq!([first.asked(), second.asked()], expected_queries, "{resolv_conf}");
     });
 }
 
@@ -169,8 +168,8 @@ fn an_answer_that_does_not_fit_comes_by_tcp() {
 #[test]
 fn the_next_server_is_asked_when_one_fails() {
     for code in [1, 2, 4, 5] {
-        let manners = [Manner::Refuses(code), Manner::Knows(WHOLE)];
-        check(manners, "", Ok("a."), [&[WHOLE], &[WHOLE]]);
+        let behaviors = [Manner::Refuses(code), Manner::Knows(WHOLE)];
+        check(behaviors, "", Ok("a."), [&[WHOLE], &[WHOLE]]);
     }
     let failed = Err("lookup _etcd._tcp.x on SECOND: server misbehaving");
     let twice: &[&str] = &[WHOLE, WHOLE];
@@ -191,16 +190,16 @@ fn a_silent_server_is_asked_as_often_as_configured() {
 
 #[test]
 fn rotation_begins_each_question_with_the_next_server() {
-    // Tests beside this one move on, too: only what is asked for here is counted.
-    let manners = [Manner::Refuses(3), Manner::Refuses(3)];
+    // The round-robin counter is global, so check the counts, not which server goes first.
+    let behaviors = [Manner::Refuses(3), Manner::Refuses(3)];
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
-    runtime.expect("a runtime").block_on(async {
-        let [first, second] = manners;
+    runtime.expect("failed to build runtime").block_on(async {
+        let [first, second] = behaviors;
         let [first, second] = [Server::new(first).await, Server::new(second).await];
         let mut configuration = Configuration::parse("search a b c\noptions rotate", "");
-        let addresses = [&first, &second].map(|it| it.udp.local_addr().expect("an address"));
+        let addresses = [&first, &second].map(|it| it.udp.local_addr().expect("valid address"));
         configuration.servers = addresses.to_vec();
         tokio::select! {
             outcome = look_up(&configuration, "x", SRV, Service::read) => assert!(outcome.is_err()),
