@@ -1,52 +1,51 @@
-//! The types of a tool's table: commands and flags with their help texts and defaults.
+//! Declarative definitions of commands and flags.
 
-/// A tool: its commands, and the manners in which etcd's tools differ from each other.
+/// A command line tool: its command tree and help style. The style differs between etcd's tools.
 pub struct Tool<A: 'static> {
-    /// The tool itself, with the flags that every command takes.
+    /// The root command, which holds the global flags.
     pub root: Command<A>,
-    /// Headings under which the root's help shows commands, in this order; none: one list.
+    /// Command group headings in the root's help, in order. Empty for a flat list.
     pub groups: &'static [&'static str],
-    /// Closes every help text; empty for nothing.
+    /// Appended to every help text.
     pub hint: &'static str,
     /// Whether help begins with the description of the command.
     pub describes: bool,
-    /// Whether help of a command lists the flags of the root.
+    /// Whether a subcommand's help lists the global flags.
     pub lists_global: bool,
-    /// Whether an error in the command line is said before the usage and again after it.
+    /// Whether usage errors are printed both before and after the usage text.
     pub repeats_errors: bool,
 }
 
-/// A command, its flags and its subcommands. Subcommands stand in the order of their names, as
-/// help shows them.
+/// A command with its flags and subcommands. Keep subcommands sorted by name: help prints them in order.
 pub struct Command<A: 'static> {
-    /// The word that calls it.
+    /// The name on the command line.
     pub name: &'static str,
-    /// Name and arguments as help shows them.
+    /// Synopsis: the name and arguments.
     pub usage: &'static str,
-    /// One line.
+    /// One-line description.
     pub short: &'static str,
-    /// The text of its own help, empty if the line says all.
+    /// Full description. If empty, `short` is used.
     pub long: &'static str,
-    /// Lines of examples in its help, empty for none.
+    /// Examples for the help text, if any.
     pub example: &'static str,
-    /// The words that its one argument may be; empty: anything.
+    /// Allowed values of the single argument. If empty, arguments are not checked.
     pub values: &'static [&'static str],
-    /// The heading under which the root's help shows it, empty for none.
+    /// Group heading in the root's help, if any.
     pub group: &'static str,
-    /// Flags of this command alone.
+    /// Flags that subcommands do not inherit.
     pub flags: &'static [Flag],
-    /// Flags of this command and those below it.
+    /// Flags that subcommands inherit.
     pub persistent: &'static [Flag],
-    /// The commands below it.
+    /// Subcommands.
     pub children: &'static [Command<A>],
-    /// Whether help leaves the word for flags out of the usage.
+    /// Whether to omit `[flags]` from the synopsis.
     pub hides_flags: bool,
-    /// What it does; a command without it shows its help.
+    /// The action to run. Without one, the command prints its help.
     pub action: Option<A>,
 }
 
 impl<A> Command<A> {
-    /// A command in which everything is empty, for the fields that an entry does not name.
+    /// Defaults for struct update syntax.
     pub const NONE: Self = Self {
         name: "",
         usage: "",
@@ -63,20 +62,20 @@ impl<A> Command<A> {
     };
 }
 
-/// What a flag takes.
+/// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Nothing, or `=true` and `=false`.
+    /// No value, or `=true` or `=false`.
     Bool,
-    /// A text.
+    /// A UTF-8 string.
     Text,
-    /// Any bytes: a key, or the path of a file.
+    /// Arbitrary bytes, for keys and paths.
     Bytes,
-    /// Texts separated by commas; given twice, both count.
+    /// Comma-separated strings. Repeating the flag appends.
     List,
-    /// A number of 64 bits.
+    /// A signed 64-bit integer.
     Int,
-    /// A number of 64 bits that is not negative.
+    /// An unsigned 64-bit integer.
     Uint,
     /// A duration like `5s`.
     Duration,
@@ -85,30 +84,29 @@ pub enum Kind {
 /// `--help`, which every command has.
 pub const HELP: Flag = Flag::new("help", Kind::Bool, "false", "").short('h');
 
-/// A flag.
+/// The definition of a flag.
 #[derive(Debug)]
 pub struct Flag {
     /// Name without dashes.
     pub name: &'static str,
-    /// The letter that stands for it after one dash.
+    /// One-letter shorthand.
     pub short: Option<char>,
-    /// What it takes.
+    /// The value's type.
     pub kind: Kind,
-    /// Its value when it is not given, as text.
+    /// The default value, unparsed.
     pub default: &'static str,
-    /// What help says about it.
+    /// Help text.
     pub usage: &'static str,
-    /// What help shows for the value, with a blank before it, where it is not the kind's own word;
-    /// empty: the kind's.
+    /// The value's name in help, with a leading space. If empty, the type's name is used.
     pub placeholder: &'static str,
-    /// The values that shells offer; empty: none are known.
+    /// Values offered by shell completion.
     pub choices: &'static [&'static str],
-    /// Whether its value may hold a password, which no message shows.
+    /// Whether the value may contain a password and must be kept out of messages.
     pub is_secret: bool,
 }
 
 impl Flag {
-    /// A flag without a letter.
+    /// Creates a flag without a shorthand.
     pub const fn new(
         name: &'static str,
         kind: Kind,
@@ -127,12 +125,12 @@ impl Flag {
         }
     }
 
-    /// A flag of yes and no that is off unless given.
+    /// A boolean flag that defaults to false.
     pub const fn switch(name: &'static str, usage: &'static str) -> Self {
         Self::new(name, Kind::Bool, "false", usage)
     }
 
-    /// A flag that takes a text.
+    /// A string flag.
     pub const fn text(name: &'static str, default: &'static str, usage: &'static str) -> Self {
         Self::new(name, Kind::Text, default, usage)
     }
@@ -142,38 +140,37 @@ impl Flag {
         Self::new(name, Kind::Bytes, default, usage)
     }
 
-    /// A flag that takes a number.
+    /// An integer flag.
     pub const fn int(name: &'static str, default: &'static str, usage: &'static str) -> Self {
         Self::new(name, Kind::Int, default, usage)
     }
 
-    /// Whether this letter stands for it.
     pub(crate) fn has_letter(&self, letter: u8) -> bool {
         self.short == Some(char::from(letter))
     }
 
-    /// The same with a letter.
+    /// Sets the one-letter shorthand.
     #[must_use]
     pub const fn short(mut self, short: char) -> Self {
         self.short = Some(short);
         self
     }
 
-    /// The same with values that shells offer.
+    /// Sets the values offered by shell completion.
     #[must_use]
     pub const fn choices(mut self, choices: &'static [&'static str]) -> Self {
         self.choices = choices;
         self
     }
 
-    /// The same with a value that no message shows.
+    /// Keeps the value out of error messages.
     #[must_use]
     pub const fn secret(mut self) -> Self {
         self.is_secret = true;
         self
     }
 
-    /// The same with another word for its value in help.
+    /// Sets the value's name in help.
     #[must_use]
     pub const fn placeholder(mut self, word: &'static str) -> Self {
         self.placeholder = word;

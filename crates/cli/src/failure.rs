@@ -1,4 +1,4 @@
-//! How a command fails: an exit code, and what standard error says.
+//! Exit codes and error output.
 //!
 //! Source: v3.7.1 `pkg/cobrautl/error.go`.
 
@@ -7,32 +7,32 @@ use std::time::SystemTime;
 
 use crate::go;
 
-/// An error, also one of the server; an unknown command or flag.
+/// General errors, including server errors and unknown commands or flags.
 pub const ERROR: u8 = 1;
-/// No connection, and errors of leases.
+/// Connection and lease errors.
 pub const BAD_CONNECTION: u8 = 2;
-/// What came from standard input cannot be understood.
+/// Invalid data on stdin.
 pub const INVALID_INPUT: u8 = 3;
 /// A flag has a value that is not supported.
 pub const BAD_FEATURE: u8 = 4;
-/// The server ended a watch; a snapshot could not be saved.
+/// The server canceled a watch, or a snapshot could not be saved.
 pub const INTERRUPTED: u8 = 5;
 /// A file could not be read or written.
 pub const IO: u8 = 6;
-/// The arguments are wrong.
+/// Invalid arguments.
 pub const BAD_ARGS: u8 = 128;
 
-/// The end of a command that did not succeed.
+/// The exit code and message of a failed command.
 #[derive(Debug)]
 pub struct Failure {
     /// Exit code.
     pub code: u8,
-    /// What standard error says, without the last line feed; empty for nothing.
+    /// Text for stderr, without a trailing newline. May be empty.
     pub text: String,
 }
 
 impl Failure {
-    /// `Error: MESSAGE` and this exit code.
+    /// Prints `Error: MESSAGE` and exits with `code`.
     pub fn new(code: u8, message: impl Into<String>) -> Self {
         Self {
             code,
@@ -40,17 +40,17 @@ impl Failure {
         }
     }
 
-    /// `Error: MESSAGE` and the exit code of errors.
+    /// Prints `Error: MESSAGE` and exits with [`ERROR`].
     pub fn error(message: impl Into<String>) -> Self {
         Self::new(ERROR, message)
     }
 
-    /// `Error: MESSAGE` and the exit code of wrong arguments.
+    /// Prints `Error: MESSAGE` and exits with [`BAD_ARGS`].
     pub fn arguments(message: impl Into<String>) -> Self {
         Self::new(BAD_ARGS, message)
     }
 
-    /// Everything was said already.
+    /// Exits without a message, for errors that were already printed.
     pub fn silent(code: u8) -> Self {
         Self {
             code,
@@ -58,17 +58,17 @@ impl Failure {
         }
     }
 
-    /// A text of several lines as it is.
+    /// Prints `text` without a prefix.
     pub fn verbatim(code: u8, text: String) -> Self {
         Self { code, text }
     }
 
-    /// The text without the word before it.
+    /// The text without the `Error: ` prefix.
     pub fn message(&self) -> &str {
         self.text.strip_prefix("Error: ").unwrap_or(&self.text)
     }
 
-    /// Says it on standard error.
+    /// Prints the text, if any, to stderr.
     pub fn report(&self) {
         if !self.text.is_empty() {
             complain(&self.text);
@@ -76,14 +76,13 @@ impl Failure {
     }
 }
 
-/// Writes a line to standard error. A single write keeps other output from splitting the line when both streams lead to
-/// the same place. Errors are ignored: the command goes on when nobody reads its messages.
+/// Writes a line to stderr in a single write, so that stdout cannot interleave with it. Errors are ignored: a
+/// closed stderr must not stop the command.
 pub fn complain(text: &str) {
     let _ = io::stderr().write_all(format!("{text}\n").as_bytes());
 }
 
-/// One line of JSON on standard error, in the form of etcd's logs: level, time, message, and
-/// further fields of text.
+/// Writes a line in etcd's JSON log format to stderr.
 pub fn log(level: &str, message: &str, fields: &[(&str, &str)]) {
     let mut line = format!(
         "{{\"level\":\"{level}\",\"ts\":\"{}\"",

@@ -1,7 +1,6 @@
-//! Tables: a frame of lines around cells.
+//! Tables with box-drawing borders.
 
-/// Headers in the middle of their cells, the other cells to the right. A row that is shorter than
-/// the header leaves its last cells out.
+/// Centers the headers and right-aligns the cells. Short rows omit their trailing cells.
 pub fn frame(header: &[&str], rows: &[Vec<String>]) -> String {
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column));

@@ -1,5 +1,5 @@
-//! Arguments, variables of the environment and paths are bytes, and so are keys. They are taken for
-//! text only where etcd's API has nothing but text.
+//! Arguments, environment variables, paths and keys are bytes. They must be UTF-8 only where etcd's API
+//! requires a string.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
@@ -14,20 +14,20 @@ pub fn arguments() -> Vec<Vec<u8>> {
     arguments.map(OsString::into_vec).collect()
 }
 
-/// A variable of the environment, empty if it is not set.
+/// Returns an environment variable, or an empty value if it is unset.
 pub fn variable(name: &str) -> Vec<u8> {
     std::env::var_os(name).unwrap_or_default().into_vec()
 }
 
-/// The path that has these bytes.
+/// Interprets bytes as a path.
 pub fn path(bytes: &[u8]) -> &Path {
     Path::new(OsStr::from_bytes(bytes))
 }
 
-/// The bytes as text.
+/// Converts bytes to a string.
 ///
 /// # Errors
-/// They are not UTF-8; the message calls them `what` and quotes them.
+/// The bytes are not UTF-8. The message refers to them as `what`.
 pub fn text(what: &str, bytes: &[u8]) -> Result<String, Failure> {
     match str::from_utf8(bytes) {
         Ok(text) => Ok(text.to_owned()),
@@ -40,19 +40,19 @@ pub fn text(what: &str, bytes: &[u8]) -> Result<String, Failure> {
     }
 }
 
-/// Bytes within a message for people: text as it is, everything else as `\xff`.
+/// Formats bytes for a message, escaping invalid UTF-8 as `\xff`.
 pub fn shown(bytes: &[u8]) -> String {
-    let mut shown = String::new();
+    let mut escaped = String::new();
     for chunk in bytes.utf8_chunks() {
-        shown += chunk.valid();
+        escaped += chunk.valid();
         for byte in chunk.invalid() {
-            shown += &format!("\\x{byte:02x}");
+            escaped += &format!("\\x{byte:02x}");
         }
     }
-    shown
+    escaped
 }
 
-/// The same for a path.
+/// Formats a path for a message, escaping invalid UTF-8.
 pub fn shown_path(path: &Path) -> String {
     shown(path.as_os_str().as_bytes())
 }

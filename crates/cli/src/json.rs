@@ -1,8 +1,8 @@
-//! JSON as Go's `encoding/json` writes it: one line, and nothing for what is zero.
+//! JSON output like Go's `encoding/json`: a single line, with zero values omitted.
 
 use crate::go::json_string;
 
-/// A list that is `null` when nothing was ever put into it.
+/// Formats an array, or `null` if it is empty, like a nil slice in Go.
 pub fn listed(items: impl ExactSizeIterator<Item = String>) -> String {
     if items.len() == 0 {
         "null".to_owned()
@@ -11,12 +11,12 @@ pub fn listed(items: impl ExactSizeIterator<Item = String>) -> String {
     }
 }
 
-/// A list of items that are JSON.
+/// Joins encoded JSON values into an array.
 pub fn array(items: impl Iterator<Item = String>) -> String {
     format!("[{}]", items.collect::<Vec<_>>().join(","))
 }
 
-/// An object that is being written.
+/// Builds a JSON object.
 #[derive(Debug)]
 pub struct Object {
     text: String,
@@ -36,7 +36,7 @@ impl Object {
         }
     }
 
-    /// A field whatever its value, which must be JSON.
+    /// Adds a field. The value must be encoded JSON.
     #[must_use]
     pub fn always(mut self, name: &str, json: impl std::fmt::Display) -> Self {
         if self.text.len() > 1 {
@@ -46,49 +46,49 @@ impl Object {
         self
     }
 
-    /// A field, JSON, that is left out if it is empty.
+    /// Adds a field with encoded JSON, unless `empty` is true.
     #[must_use]
     pub fn unless(self, empty: bool, name: &str, json: impl std::fmt::Display) -> Self {
         if empty { self } else { self.always(name, json) }
     }
 
-    /// A number that is left out if it is zero.
+    /// Adds a number unless it is zero.
     #[must_use]
     pub fn number<N: Default + PartialEq + std::fmt::Display>(self, name: &str, number: N) -> Self {
         self.unless(number == N::default(), name, number)
     }
 
-    /// A truth that is left out if it is none.
+    /// Adds a boolean unless it is false.
     #[must_use]
     pub fn flag(self, name: &str, flag: bool) -> Self {
         self.unless(!flag, name, flag)
     }
 
-    /// A text that is left out if it is empty.
+    /// Adds a string unless it is empty.
     #[must_use]
     pub fn string(self, name: &str, text: &str) -> Self {
         self.unless(text.is_empty(), name, json_string(text))
     }
 
-    /// Bytes in base64 that are left out if there are none.
+    /// Adds base64-encoded bytes unless they are empty.
     #[must_use]
     pub fn bytes(self, name: &str, bytes: &[u8]) -> Self {
         self.unless(bytes.is_empty(), name, base64(bytes))
     }
 
-    /// A list, of JSON, that is left out if it is empty.
+    /// Adds an array of encoded JSON values unless it is empty.
     #[must_use]
     pub fn list(self, name: &str, items: Vec<String>) -> Self {
         self.unless(items.is_empty(), name, array(items.into_iter()))
     }
 
-    /// A list of texts that is left out if it is empty.
+    /// Adds an array of strings unless it is empty.
     #[must_use]
     pub fn strings(self, name: &str, texts: &[String]) -> Self {
         self.list(name, texts.iter().map(|text| json_string(text)).collect())
     }
 
-    /// The whole object.
+    /// Returns the encoded object.
     pub fn end(self) -> String {
         self.text + "}"
     }
@@ -102,7 +102,7 @@ pub fn base64(bytes: &[u8]) -> String {
         let byte = |at: usize| u32::from(chunk.get(at).copied().unwrap_or_default());
         let bits = byte(0) << 16 | byte(1) << 8 | byte(2);
         for letter in 0..4 {
-            // A chunk of n bytes fills n + 1 letters.
+            // A chunk of n bytes produces n + 1 characters.
             let sextet = bits >> (18 - 6 * letter) & 63;
             text.push(if letter <= chunk.len() {
                 char::from(LETTERS[sextet as usize])

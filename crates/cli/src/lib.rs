@@ -1,21 +1,19 @@
-//! What `etcdctl` and `etcdutl` have in common, so that both look and fail as etcd's tools do.
+//! Code shared by `etcdctl` and `etcdutl`, so that their help, output and errors match etcd's tools.
 //!
-//! A tool is one table ([`Tool`]) of commands and flags; help, parsing and completion are read
-//! from it and nowhere else. The rooms, in reading order:
+//! A [`Tool`] defines all commands and flags. Help, parsing and completion are derived from it.
 //!
-//! - [`command`]: the table's types.
-//! - [`mod@line`]: finds the command and reads its flags, by the rules of cobra and pflag; [`usage`]
-//!   writes help.
-//! - [`input`]: arguments, variables and paths are bytes, which need not be text.
-//! - [`completion`]: what shells offer while a line is typed.
-//! - [`failure`]: exit codes, and what standard error says.
-//! - [`process`]: signals that the tools take for errors.
-//! - [`progress`]: bars for long work, on a terminal.
-//! - [`json`], [`frame`]: objects and tables as Go's libraries write them.
-//! - [`go`]: numbers, durations and quotes in the forms of Go, in which etcd's tools read and
-//!   write them.
+//! - [`command`]: command and flag definitions.
+//! - [`mod@line`]: command line parsing, compatible with cobra and pflag.
+//! - [`usage`]: help texts.
+//! - [`input`]: arguments, environment variables and paths as bytes.
+//! - [`completion`]: shell completion.
+//! - [`failure`]: exit codes and error output.
+//! - [`process`]: SIGPIPE and SIGXFSZ handling.
+//! - [`progress`]: progress bars.
+//! - [`json`], [`frame`]: JSON and table output.
+//! - [`go`]: Go-compatible numbers, durations and quoting.
 //!
-//! Nothing here opens a file or a socket; standard output and error are the only way out.
+//! This crate opens no files or sockets. It only writes to stdout and stderr.
 
 pub mod command;
 pub mod completion;

@@ -1,8 +1,8 @@
-//! The command line: which command it calls, and the values of its flags.
+//! Command line parsing.
 //!
-//! Words that are no flag choose commands, by full name or by a prefix that fits only one. Flags
-//! may stand anywhere, as `--flag value`, `--flag=value`, `-f value`, `-fvalue` or `-f=value`;
-//! a flag of yes and no takes its value only after `=`. `--` ends the flags.
+//! Non-flag words select commands by name or unique prefix. Flags may appear anywhere, as `--flag value`,
+//! `--flag=value`, `-f value`, `-fvalue` or `-f=value`. Boolean flags only take a value after `=`. `--` ends
+//! flag parsing.
 //!
 //! Words are bytes, and so are arguments and the values of flags that take a key or a path. All other
 //! flags take text and reject invalid UTF-8.
@@ -17,10 +17,10 @@ use crate::command::{Command, Flag, HELP, Kind, Tool};
 use crate::failure::{ERROR, Failure};
 use crate::{go, input, usage};
 
-/// Largest distance of a word from a command's name at which the name is suggested.
+/// Maximum edit distance for "Did you mean this?" suggestions.
 const SUGGESTION_DISTANCE_MAX: usize = 2;
 
-/// A command that was found, and the words that are left for it.
+/// The selected command and its unparsed arguments.
 pub struct Found<A: 'static> {
     tool: &'static Tool<A>,
     /// The command.
@@ -33,36 +33,35 @@ pub struct Found<A: 'static> {
 /// The value of a flag.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
-    /// Of a flag of yes and no.
+    /// A boolean.
     Bool(bool),
-    /// Of a flag that takes a text.
+    /// A UTF-8 string.
     Text(String),
-    /// Of a flag that takes a key or a path.
+    /// A key or path.
     Bytes(Vec<u8>),
-    /// Of a flag that takes several texts.
+    /// A list of strings.
     List(Vec<String>),
-    /// Of a flag that takes a number.
+    /// A signed integer.
     Int(i64),
-    /// Of a flag that takes a number that is not negative.
+    /// An unsigned integer.
     Uint(u64),
-    /// Of a flag that takes a duration.
+    /// A duration.
     Duration(Duration),
 }
 
-/// A parsed line: a value for each flag that was given, and the other words.
+/// Parsed flags and positional arguments.
 #[derive(Clone, Debug, Default)]
 pub struct Line {
     given: BTreeMap<&'static str, Value>,
-    /// Flags that may be given, by name.
     known: Vec<&'static Flag>,
-    /// The words that are neither flags nor commands.
+    /// Positional arguments.
     pub arguments: Vec<Vec<u8>>,
 }
 
-/// Finds the command that `arguments` call.
+/// Finds the command that `arguments` select.
 ///
 /// # Errors
-/// A word that is no command of the root, with suggestions.
+/// Unknown top-level command. The message suggests similar ones.
 pub fn find<A>(tool: &'static Tool<A>, arguments: &[Vec<u8>]) -> Result<Found<A>, Failure> {
     let root = &tool.root;
     let mut path = vec![root];
@@ -87,7 +86,7 @@ pub fn find<A>(tool: &'static Tool<A>, arguments: &[Vec<u8>]) -> Result<Found<A>
     })
 }
 
-/// The commands that a line calls which is not finished: as far as its words lead.
+/// Returns the longest command path that an incomplete command line selects.
 pub(crate) fn reach<A>(tool: &'static Tool<A>, words: &[Vec<u8>]) -> Vec<&'static Command<A>> {
     let mut path = vec![&tool.root];
     let mut rest = words.to_vec();
@@ -101,13 +100,13 @@ pub(crate) fn reach<A>(tool: &'static Tool<A>, words: &[Vec<u8>]) -> Vec<&'stati
     path
 }
 
-/// Follows words without flags, as `help` does; none if they name no command.
+/// Resolves the arguments of `help` to a command path, or `None` if the command is unknown.
 pub fn follow<A>(tool: &'static Tool<A>, words: &[Vec<u8>]) -> Option<Vec<&'static Command<A>>> {
     let mut path = vec![&tool.root];
     for word in words {
         match child(path[path.len() - 1], word) {
             Some(next) => path.push(next),
-            // A word too many is for the command to judge, except at the root.
+            // Below the root, extra words are the command's arguments.
             None if path.len() > 1 => break,
             None => return None,
         }
@@ -120,19 +119,18 @@ fn child<A>(command: &'static Command<A>, word: &[u8]) -> Option<&'static Comman
     if let Some(exact) = children.find(|child| child.name.as_bytes() == word) {
         return Some(exact);
     }
-    let mut fitting = command
+    let mut matching = command
         .children
         .iter()
         .filter(|child| child.name.as_bytes().starts_with(word));
-    let first = fitting.next();
-    if fitting.next().is_some() {
+    let first = matching.next();
+    if matching.next().is_some() {
         None
     } else {
         first
     }
 }
 
-/// Place of the first word that is neither a flag nor the value of one.
 fn first_word(words: &[Vec<u8>], flags: &[&Flag]) -> Option<usize> {
     let takes_value = |word: &[u8]| {
         if word.contains(&b'=') {
@@ -162,7 +160,7 @@ fn first_word(words: &[Vec<u8>], flags: &[&Flag]) -> Option<usize> {
     None
 }
 
-/// Flags that a command takes: its own, those of the commands above, and help.
+/// Returns the command's own flags, its inherited flags and `--help`.
 pub(crate) fn flags_of<A>(path: &[&'static Command<A>]) -> Vec<&'static Flag> {
     let own = path.last().into_iter().flat_map(|command| command.flags);
     let inherited = path.iter().flat_map(|command| command.persistent);
@@ -192,7 +190,7 @@ fn unknown<A>(tool: &'static Tool<A>, word: &[u8]) -> Failure {
     refused(tool, &error, &hint)
 }
 
-/// How many letters must be put in, taken out or replaced to get from one word to the other.
+/// Levenshtein distance.
 fn distance(from: &str, to: &str) -> usize {
     let to: Vec<char> = to.chars().collect();
     let mut row: Vec<usize> = (0..=to.len()).collect();
@@ -208,7 +206,6 @@ fn distance(from: &str, to: &str) -> usize {
     row[to.len()]
 }
 
-/// An error in the command line and what follows it, in the manner of the tool.
 fn refused<A>(tool: &'static Tool<A>, error: &str, after: &str) -> Failure {
     let mut text = format!("Error: {error}\n{after}");
     if tool.repeats_errors {
@@ -223,17 +220,17 @@ impl<A> Found<A> {
         usage::help(self.tool, &self.path)
     }
 
-    /// Reads the flags of the command.
+    /// Parses the command's flags and arguments.
     ///
     /// # Errors
-    /// The error and the command's usage, as one text.
+    /// Invalid flags or arguments. The message includes the usage text.
     pub fn parse(&self) -> Result<Line, Failure> {
         Line::parse(flags_of(&self.path), &self.rest)
             .and_then(|line| self.check_arguments(line))
             .map_err(|error| refused(self.tool, &error, &usage::usage(self.tool, &self.path)))
     }
 
-    /// Of a command that takes one of a few words, whether it got one.
+    /// Checks the argument against `valid_args`, if the command has any.
     fn check_arguments(&self, line: Line) -> Result<Line, String> {
         let values = self.command.values;
         if values.is_empty() || line.flag(HELP.name) {
@@ -256,10 +253,10 @@ impl<A> Found<A> {
 }
 
 impl Line {
-    /// Reads `words` with these flags.
+    /// Parses `words` against the `known` flags.
     ///
     /// # Errors
-    /// The text of pflag's error.
+    /// Invalid flags. The message matches pflag's.
     pub fn parse(known: Vec<&'static Flag>, words: &[Vec<u8>]) -> Result<Self, String> {
         let mut line = Self {
             known,
@@ -280,11 +277,10 @@ impl Line {
         Ok(line)
     }
 
-    /// The same for a command outside the command line: a request of a transaction, or a watch of
-    /// an interactive session.
+    /// Parses a command read from stdin: a transaction request or an interactive watch.
     ///
     /// # Errors
-    /// The text of pflag's error.
+    /// Invalid flags. The message matches pflag's.
     pub fn parse_alone<A>(command: &'static Command<A>, words: &[Vec<u8>]) -> Result<Self, String> {
         Self::parse(command.flags.iter().chain([&HELP]).collect(), words)
     }
@@ -364,45 +360,45 @@ impl Line {
         Ok(())
     }
 
-    /// Takes a value that does not come from the line.
+    /// Sets a flag from another source, such as the environment.
     ///
     /// # Errors
-    /// Why the bytes are not a value of this flag.
+    /// The value is invalid for this flag.
     pub fn take(&mut self, flag: &'static Flag, bytes: &[u8]) -> Result<(), String> {
         self.given.insert(flag.name, read(flag, bytes)?);
         Ok(())
     }
 
-    /// Whether the flag was given, with whatever value.
+    /// Whether the flag was set explicitly.
     pub fn is_given(&self, name: &str) -> bool {
         self.given.contains_key(name)
     }
 
-    /// The flags that may be given.
+    /// The flags that the command accepts.
     pub fn known(&self) -> &[&'static Flag] {
         &self.known
     }
 
-    /// The value of a flag, its default if it was not given.
+    /// Returns a flag's value, or its default.
     ///
     /// # Panics
-    /// When the command has no such flag, which is a mistake of the table.
+    /// If the command does not define the flag.
     pub fn value(&self, name: &str) -> Value {
         if let Some(value) = self.given.get(name) {
             return value.clone();
         }
         let flag = self.known.iter().find(|flag| flag.name == name);
-        let flag = flag.expect("commands ask for flags that the table gives them");
+        let flag = flag.expect("the command must define every flag that it reads");
         read(flag, flag.default.as_bytes())
-            .expect("defaults of the table are values of their flags")
+            .expect("flag defaults must parse")
     }
 
-    /// The value of a flag of yes and no.
+    /// The value of a boolean flag.
     pub fn flag(&self, name: &str) -> bool {
         self.value(name) == Value::Bool(true)
     }
 
-    /// The value of a flag that takes a text.
+    /// The value of a string flag.
     pub fn text(&self, name: &str) -> String {
         match self.value(name) {
             Value::Text(text) => text,
@@ -423,7 +419,7 @@ impl Line {
         input::path(&self.bytes(name)).to_owned()
     }
 
-    /// The value of a flag that takes several texts.
+    /// The value of a list flag.
     pub fn list(&self, name: &str) -> Vec<String> {
         match self.value(name) {
             Value::List(list) => list,
@@ -431,7 +427,7 @@ impl Line {
         }
     }
 
-    /// The value of a flag that takes a number.
+    /// The value of a signed integer flag.
     pub fn int(&self, name: &str) -> i64 {
         match self.value(name) {
             Value::Int(int) => int,
@@ -439,7 +435,7 @@ impl Line {
         }
     }
 
-    /// The value of a flag that takes a number that is not negative.
+    /// The value of an unsigned integer flag.
     pub fn uint(&self, name: &str) -> u64 {
         match self.value(name) {
             Value::Uint(uint) => uint,

@@ -6,11 +6,10 @@ use std::path::PathBuf;
 use crate::failure::Failure;
 use crate::{go, input, process};
 
-/// Where Linux names the file behind standard output.
 const OUTPUT_LINK: &str = "/proc/self/fd/1";
 
-/// Writes to standard output and flushes it. If that fails the process ends: quietly by SIGPIPE when
-/// the reader is gone, as in `etcdctl get k | head`, and else with an error.
+/// Writes to stdout and flushes. Exits on failure: silently with SIGPIPE if the pipe is closed, as in
+/// `etcdctl get k | head`, and otherwise with an error.
 pub fn print_bytes(bytes: &[u8]) {
     let mut out = io::stdout().lock();
     let Err(error) = out.write_all(bytes).and_then(|()| out.flush()) else {
@@ -26,7 +25,7 @@ pub fn print_bytes(bytes: &[u8]) {
     std::process::exit(failure.code.into());
 }
 
-/// The same for text.
+/// Like [`print_bytes`], for a string.
 pub fn print_text(text: &str) {
     print_bytes(text.as_bytes());
 }

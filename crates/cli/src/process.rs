@@ -1,4 +1,4 @@
-//! Signals that stand for errors.
+//! SIGPIPE and SIGXFSZ handling.
 
 use std::io;
 use std::sync::Arc;
@@ -10,20 +10,20 @@ use crate::failure::ERROR;
 /// The kernel applies no default signal actions to this process id.
 const INIT_PROCESS: u32 = 1;
 
-/// Makes a write beyond the limit of file sizes (`ulimit -f`) fail with "file too large". Without this
-/// the signal SIGXFSZ ends the process, and nobody is told why.
+/// Makes writes beyond `ulimit -f` fail with "file too large". By default SIGXFSZ kills the process without
+/// an explanation.
 ///
 /// # Errors
-/// The system refuses the handler.
+/// The signal handler cannot be installed.
 pub fn report_file_size_limit() -> io::Result<()> {
-    // The handler has nothing to do but to be there. Commands that the tools start do not inherit it.
+    // Use a no-op handler rather than `SIG_IGN`, which child processes would inherit.
     signal_hook::flag::register(SIGXFSZ, Arc::default()).map(drop)
 }
 
-/// Ends the process as SIGPIPE ends other tools whose reader is gone.
+/// Terminates the process with SIGPIPE, like other tools when their output pipe closes.
 pub fn end_by_broken_pipe() -> ! {
     if std::process::id() != INIT_PROCESS {
-        // It returns only when the system does not know the signal.
+        // Returns only if the signal is unknown.
         let _ = signal_hook::low_level::emulate_default_handler(SIGPIPE);
     }
     std::process::exit(ERROR.into());

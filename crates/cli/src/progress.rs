@@ -1,11 +1,10 @@
-//! A bar for long work, on a terminal only: whoever pipes standard error away wants no bar in it.
+//! A progress bar, shown only if stderr is a terminal.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
 use crate::go;
 
-/// Shortest time between two pictures.
 const REDRAW: Duration = Duration::from_millis(100);
 /// Width of the bar between its brackets, in characters.
 const WIDTH: u64 = 40;
@@ -15,24 +14,24 @@ const WIDTH: u64 = 40;
 pub enum Unit {
     /// Bytes, shown with decimal units.
     Bytes,
-    /// Things of this name.
+    /// Items with this plural name.
     Things(&'static str),
 }
 
-/// A bar on standard error. It vanishes when it is dropped.
+/// A progress bar on stderr, erased on drop.
 #[derive(Debug)]
 pub struct Progress {
     is_shown: bool,
     unit: Unit,
     done: u64,
-    /// 0 while it is not known.
+    /// 0 if unknown.
     total: u64,
     started: Instant,
     drawn: Option<Instant>,
 }
 
 impl Progress {
-    /// A bar that ends at `total`; 0: the end is not known.
+    /// Creates a bar. `total` is 0 if unknown.
     pub fn new(unit: Unit, total: u64) -> Self {
         Self {
             is_shown: std::io::stderr().is_terminal(),
@@ -44,7 +43,7 @@ impl Progress {
         }
     }
 
-    /// Moves it on.
+    /// Updates the position and redraws if due.
     pub fn set(&mut self, done: u64) {
         self.done = done;
         let now = Instant::now();
@@ -52,9 +51,9 @@ impl Progress {
         if self.is_shown && is_due {
             self.drawn = Some(now);
             let seconds = (now - self.started).as_secs_f64();
-            let picture = picture(self.unit, self.done, self.total, seconds);
-            // A terminal that went away is none of this work's business.
-            let _ = write!(std::io::stderr(), "\r\x1b[K{picture}");
+            let line = picture(self.unit, self.done, self.total, seconds);
+            // A closed terminal must not fail the operation.
+            let _ = write!(std::io::stderr(), "\r\x1b[K{line}");
         }
     }
 }
@@ -107,7 +106,7 @@ mod tests {
         let bar = format!("[{}{}]", "=".repeat(20), " ".repeat(20));
         assert_eq!(half, format!("{bar}  50% 50 kB of 100 kB, 50 kB/s"));
         assert_eq!(picture(Unit::Things("keys"), 7, 0, 0.0), "7 keys, 0/s");
-        // More than was announced is no more than all.
+        // Progress is capped at 100%.
         assert!(picture(Unit::Things("keys"), 9, 3, 1.0).contains("100%"));
     }
 }

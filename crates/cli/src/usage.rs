@@ -1,11 +1,11 @@
-//! Help texts, laid out as cobra and pflag lay them out.
+//! Help texts in the layout of cobra and pflag.
 //!
 //! Source: cobra v1.10.2 `command.go`, `defaultUsageFunc`; pflag v1.0.10 `flag.go`,
 //! `FlagUsagesWrapped`.
 
 use crate::command::{Command, Flag, HELP, Kind, Tool};
 
-/// Least width of the column of commands.
+/// Minimum width of the command name column.
 const NAME_WIDTH_MIN: usize = 11;
 
 /// The text that `--help` shows for the last command of the path.
@@ -23,38 +23,38 @@ pub fn help<A>(tool: &Tool<A>, path: &[&'static Command<A>]) -> String {
     format!("{}\n\n{usage}{}", long.trim_end(), tool.hint)
 }
 
-/// The text that follows an error in the command line.
+/// The usage text, printed after a command line error.
 pub fn usage<A>(tool: &Tool<A>, path: &[&'static Command<A>]) -> String {
     let command = path[path.len() - 1];
-    let above: String = path[..path.len() - 1]
+    let parent_path: String = path[..path.len() - 1]
         .iter()
         .map(|command| format!("{} ", command.name))
         .collect();
-    let above_it = &path[..path.len() - 1];
+    let parents = &path[..path.len() - 1];
     let listed = if tool.lists_global {
-        above_it
+        parents
     } else {
-        above_it.get(1..).unwrap_or_default()
+        parents.get(1..).unwrap_or_default()
     };
     if path.len() == 1 || !command.children.is_empty() {
-        return with_children(tool, command, &format!("{above}{}", command.name), listed);
+        return with_children(tool, command, &format!("{parent_path}{}", command.name), listed);
     }
-    runnable(command, &above, listed)
+    runnable(command, &parent_path, listed)
 }
 
-/// The same for a command outside the command line, whose nameless parent leaves a blank.
+/// The usage text of a command read from stdin. As in etcd, its unnamed parent adds a space.
 pub fn usage_alone<A>(command: &'static Command<A>) -> String {
     runnable(command, " ", &[])
 }
 
 fn runnable<A>(
     command: &'static Command<A>,
-    above: &str,
+    parent_path: &str,
     parents: &[&'static Command<A>],
 ) -> String {
     let flags_word = if command.hides_flags { "" } else { " [flags]" };
     let mut text = format!(
-        "Usage:\n  {above}{}{flags_word}\n{}\nFlags:\n",
+        "Usage:\n  {parent_path}{}{flags_word}\n{}\nFlags:\n",
         command.usage,
         examples(command)
     );
@@ -98,7 +98,6 @@ fn with_children<A>(
     text + &format!("\nUse \"{path} [command] --help\" for more information about a command.\n")
 }
 
-/// The examples with their heading; empty if there are none.
 fn examples<A>(command: &Command<A>) -> String {
     match command.example {
         "" => String::new(),
@@ -106,7 +105,6 @@ fn examples<A>(command: &Command<A>) -> String {
     }
 }
 
-/// The flags of the commands above, with their heading; empty if there are none.
 fn inherited<A>(parents: &[&'static Command<A>]) -> String {
     let mut above = parents
         .iter()
@@ -118,7 +116,7 @@ fn inherited<A>(parents: &[&'static Command<A>]) -> String {
     format!("\nGlobal Flags:\n{}", flags(above, None))
 }
 
-/// What `options` shows.
+/// The output of the `options` command.
 pub fn global_flags<A>(tool: &Tool<A>) -> String {
     format!(
         "The following options can be passed to any command:\n\n{}",
@@ -126,7 +124,7 @@ pub fn global_flags<A>(tool: &Tool<A>) -> String {
     )
 }
 
-/// A line per flag, sorted by name; with the flag of help for a command of this name.
+/// Renders one line per flag, sorted by name. `help_for` adds `--help` for that command.
 fn flags<'a>(flags: impl Iterator<Item = &'a Flag>, help_for: Option<&str>) -> String {
     let line = |flag: &Flag, usage: String| {
         let short = flag

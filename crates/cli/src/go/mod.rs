@@ -1,4 +1,4 @@
-//! Numbers, durations, quotes and times in the forms of Go's standard library.
+//! Parsing and formatting compatible with Go's standard library.
 
 mod number;
 mod quote;
@@ -8,7 +8,7 @@ pub use number::{bytes_short, parse_bool, parse_int, parse_uint};
 pub use quote::{backquote, json_string, quote, scan_quoted};
 pub use time::{duration, parse_duration, timestamp};
 
-/// What went wrong with a file, as Go says it: lower case, without the number.
+/// Formats an I/O error like Go: lowercase and without the errno.
 pub fn os_error(error: &std::io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error ").next().unwrap_or_default();

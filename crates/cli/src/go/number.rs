@@ -1,9 +1,9 @@
-//! Numbers.
+//! Go-compatible number parsing and size formatting.
 
-/// `strconv.ParseInt` for 64 bits: base 10 or 16, or 0 to let a prefix choose.
+/// `strconv.ParseInt` for 64 bits. Base 0 infers the base from the prefix.
 ///
 /// # Errors
-/// The text of Go's error.
+/// Invalid input. The message matches Go's.
 pub fn parse_int(text: impl AsRef<[u8]>, base: u32) -> Result<i64, String> {
     let text = text.as_ref();
     let fail = |what: &str| {
@@ -22,7 +22,7 @@ pub fn parse_int(text: impl AsRef<[u8]>, base: u32) -> Result<i64, String> {
 /// `strconv.ParseUint` for 64 bits.
 ///
 /// # Errors
-/// The text of Go's error.
+/// Invalid input. The message matches Go's.
 pub fn parse_uint(text: impl AsRef<[u8]>, base: u32) -> Result<u64, String> {
     let text = text.as_ref();
     magnitude(text, base).map_err(|error| {
@@ -65,7 +65,7 @@ fn magnitude(digits: &[u8], base: u32) -> Result<u64, Bad> {
 /// `strconv.ParseBool`.
 ///
 /// # Errors
-/// The text of Go's error.
+/// Invalid input. The message matches Go's.
 pub fn parse_bool(text: impl AsRef<[u8]>) -> Result<bool, String> {
     match text.as_ref() {
         b"1" | b"t" | b"T" | b"true" | b"TRUE" | b"True" => Ok(true),

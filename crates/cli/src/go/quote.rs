@@ -1,6 +1,6 @@
 //! Quoted strings.
 
-/// The verb `%q`: double quotes, with escapes for what cannot be printed.
+/// Go's `%q`: double quotes, with non-printable characters escaped.
 pub fn quote(bytes: &[u8]) -> String {
     let mut text = String::from('"');
     for chunk in bytes.utf8_chunks() {
@@ -15,7 +15,7 @@ pub fn quote(bytes: &[u8]) -> String {
     text
 }
 
-/// The verb `%#q`: backquotes where they can hold the text, else as [`quote`].
+/// Go's `%#q`: backquotes if possible, otherwise like [`quote`].
 pub fn backquote(bytes: &[u8]) -> String {
     match str::from_utf8(bytes) {
         Ok(text) if !text.contains(|letter: char| letter == '`' || letter.is_control()) => {
@@ -50,17 +50,17 @@ fn push_escaped(text: &mut String, character: char) {
     text.push_str(escape);
 }
 
-/// Rust escapes in debug form what Go calls not printable. It also escapes combining marks, but
-/// only at the beginning of a string; hence the letter before.
+/// `escape_debug` escapes the characters that Go considers non-printable. It also escapes a leading combining
+/// mark, hence the `a` prefix.
 fn is_printable(character: char) -> bool {
     let shown: String = format!("a{character}").escape_debug().collect();
     character == '\'' || shown.chars().count() == 2
 }
 
-/// Reads a string in double quotes or backquotes at the beginning of `text`: its bytes and what
-/// follows. None if there is none.
+/// Parses a double-quoted or backquoted string at the start of `text`. Returns its value and the remaining
+/// input.
 ///
-/// Bytes that are not UTF-8 stay as they are. Go's scanner puts U+FFFD in their place.
+/// Invalid UTF-8 is preserved, whereas Go's scanner replaces it with U+FFFD.
 pub fn scan_quoted(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     if let Some(rest) = text.strip_prefix(b"`") {
         let end = rest.iter().position(|&byte| byte == b'`')?;
@@ -102,7 +102,6 @@ fn next(rest: &mut &[u8]) -> Option<u8> {
     Some(*first)
 }
 
-/// Appends the character of this number in UTF-8.
 fn push(bytes: &mut Vec<u8>, number: u32) -> Option<()> {
     let character = char::from_u32(number)?;
     bytes.extend(character.encode_utf8(&mut [0; 4]).bytes());
@@ -116,7 +115,7 @@ fn digits(rest: &mut &[u8], count: u32, base: u32) -> Option<u32> {
     })
 }
 
-/// A string as `encoding/json` writes it, which also escapes what has a meaning in HTML.
+/// Quotes a string like `encoding/json`, which also escapes HTML special characters.
 pub fn json_string(text: &str) -> String {
     let mut json = String::from('"');
     for character in text.chars() {

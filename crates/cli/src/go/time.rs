@@ -40,10 +40,10 @@ pub fn duration(duration: Duration) -> String {
     }
 }
 
-/// `time.ParseDuration`; a negative duration counts as none.
+/// `time.ParseDuration`, except that negative durations become zero.
 ///
 /// # Errors
-/// The text of Go's error.
+/// Invalid input. The message matches Go's.
 pub fn parse_duration(text: impl AsRef<[u8]>) -> Result<Duration, String> {
     let quoted = || super::quote(text.as_ref());
     let invalid = || format!("time: invalid duration {}", quoted());
@@ -112,7 +112,7 @@ pub fn parse_duration(text: impl AsRef<[u8]>) -> Result<Duration, String> {
 pub fn timestamp(now: SystemTime) -> String {
     let since = now.duration_since(UNIX_EPOCH).unwrap_or_default();
     let (days, second) = (since.as_secs() / 86_400, since.as_secs() % 86_400);
-    // Years are counted from March on, in eras of 400 years, so that the leap day is the last.
+    // Uses 400-year eras and years that start in March, so that the leap day comes last.
     let days = days + 719_468;
     let (era, day) = (days / 146_097, days % 146_097);
     let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
