@@ -1,7 +1,6 @@
-//! How calls fail, in the words of the tool.
+//! Converts client errors to command errors.
 //!
-//! Scripts read what etcd's tool says and no more. A person at a terminal is also told which
-//! endpoint it is about and what to do.
+//! Scripts see exactly etcd's messages. On a terminal, a hint with the endpoint and a suggested fix is added.
 
 use std::io::IsTerminal as _;
 
@@ -9,7 +8,6 @@ use kvorum_cli::Failure;
 use kvorum_cli::failure::{ERROR, log};
 use kvorum_client::{Code, Error};
 
-/// A call failed: `Error:` with the error, and this exit code.
 pub(crate) fn call(code: u8, error: &Error) -> Failure {
     warn_of(error);
     let mut text = error.to_string();
@@ -21,12 +19,11 @@ pub(crate) fn call(code: u8, error: &Error) -> Failure {
     Failure::new(code, text)
 }
 
-/// The same with the exit code of errors.
 pub(crate) fn failed(error: Error) -> Failure {
     call(ERROR, &error)
 }
 
-/// Logs which endpoints were tried and why none was reached: the error itself does not say it.
+/// Logs the endpoints tried and the last connection error, which a timeout's message omits.
 pub(crate) fn warn_of(error: &Error) {
     let Error::DeadlineExceeded {
         method,
@@ -41,7 +38,7 @@ pub(crate) fn warn_of(error: &Error) {
     }
     let reason = reason
         .as_deref()
-        .unwrap_or("the endpoint does not answer; is the cluster healthy?");
+        .unwrap_or("the endpoint is not responding; is the cluster healthy?");
     log(
         "warn",
         "retrying of unary invoker failed",
@@ -54,25 +51,24 @@ pub(crate) fn warn_of(error: &Error) {
     );
 }
 
-/// Whether a person reads the errors.
 fn is_watched() -> bool {
     std::io::stderr().is_terminal()
 }
 
-/// Parts of reasons for which no connection came about, and what to do about them.
+/// Keyed by a substring of the connection error.
 const OF_CONNECTIONS: [(&str, &str); 9] = [
     (
         "refused",
-        "Nothing listens there: does the server run, and is --endpoints right?",
+        "Check that the server is running and that --endpoints is correct.",
     ),
-    ("lookup", "The name is not known: is --endpoints right?"),
+    ("lookup", "Cannot resolve the host name: check --endpoints."),
     (
         "UnknownIssuer",
-        "The server's certificate is not trusted: name its CA with --cacert.",
+        "The server's certificate is not trusted: specify its CA with --cacert.",
     ),
     (
         "NotValidForName",
-        "The server's certificate is for another name than that of the endpoint.",
+        "The server's certificate does not match the endpoint's host name.",
     ),
     (
         "certificate expired",
@@ -80,47 +76,47 @@ const OF_CONNECTIONS: [(&str, &str); 9] = [
     ),
     (
         "CertificateRequired",
-        "The server wants a certificate: give --cert and --key.",
+        "The server requires a client certificate: use --cert and --key.",
     ),
     (
         "UnknownCA",
-        "The server does not trust the certificate of --cert.",
+        "The server does not trust the client certificate in --cert.",
     ),
     (
         "invalid peer certificate",
-        "The server's certificate cannot be used.",
+        "The server's certificate is invalid.",
     ),
     (
         "InvalidMessage",
-        "The server does not speak TLS there: use http:// in --endpoints.",
+        "The server does not use TLS on this port: use http:// in --endpoints.",
     ),
 ];
 
-/// Texts of servers, and what to do about them.
+/// Keyed by the server's exact error message.
 const OF_SERVERS: [(&str, &str); 7] = [
     (
         "etcdserver: user name is empty",
-        "Say who you are with --user NAME[:PASSWORD].",
+        "Authenticate with --user NAME[:PASSWORD].",
     ),
     (
         "etcdserver: authentication failed, invalid user ID or password",
-        "Is the name and password of --user right?",
+        "Check the user name and password in --user.",
     ),
     (
         "etcdserver: mvcc: database space exceeded",
-        "Make room with `compaction` and `defrag`, then end the alarm with `alarm disarm`.",
+        "Free space with `compaction` and `defrag`, then clear the alarm with `alarm disarm`.",
     ),
     (
         "RangeStream does not support custom sort orders",
-        "A stream comes in the order of keys: leave out --stream, or --order and --sort-by.",
+        "Streams are always sorted by key: remove either --stream, or --order and --sort-by.",
     ),
     (
         "RangeStream does not support revision filters",
-        "Leave out --stream.",
+        "Remove --stream.",
     ),
     (
         "etcdserver: no leader",
-        "Most members cannot be reached; see `endpoint status --cluster`.",
+        "A quorum of members is unreachable; see `endpoint status --cluster`.",
     ),
     (
         "etcdserver: request timed out",
@@ -128,7 +124,6 @@ const OF_SERVERS: [(&str, &str); 7] = [
     ),
 ];
 
-/// Where it failed and what to do, for a person.
 fn hint(error: &Error) -> Option<String> {
     match error {
         Error::DeadlineExceeded {
@@ -136,8 +131,8 @@ fn hint(error: &Error) -> Option<String> {
             reason: None,
             ..
         } => Some(format!(
-            "No answer from {endpoints}. The cluster may have no leader (see `endpoint status`); \
-             --command-timeout gives it more time."
+            "No response from {endpoints}. The cluster may have no leader (see `endpoint status`); \
+             increase --command-timeout to wait longer."
         )),
         Error::DeadlineExceeded {
             reason: Some(reason),
@@ -150,10 +145,10 @@ fn hint(error: &Error) -> Option<String> {
             Some(format!("{reason}\n{advice}").trim_end().to_owned())
         }
         Error::Status(status) if status.code == Code::PERMISSION_DENIED => {
-            Some("See what the user may do with `user get NAME --detail`, as root.".to_owned())
+            Some("Run `user get NAME --detail` as root to list the user's permissions.".to_owned())
         }
         Error::Status(status) if status.code == Code::UNAVAILABLE => {
-            let broken = "The connection broke: whether the request was carried out is not known.";
+            let broken = "The connection was lost: the request may or may not have been applied.";
             Some(of_server(&status.message).unwrap_or(broken).to_owned())
         }
         Error::Status(status) => of_server(&status.message).map(str::to_owned),
@@ -161,7 +156,6 @@ fn hint(error: &Error) -> Option<String> {
     }
 }
 
-/// What to do about the text of a server.
 fn of_server(text: &str) -> Option<&'static str> {
     let known = OF_SERVERS.iter().find(|(known, _)| *known == text);
     known.map(|(_, advice)| *advice)
@@ -177,7 +171,7 @@ mod tests {
             endpoints: "node:1".to_owned(),
             reason: reason.map(str::to_owned),
         };
-        let hint = hint(&error).expect("a hint");
+        let hint = hint(&error).expect("timeouts have a hint");
         assert!(hint.contains("node:1") && hint.contains(advice), "{hint}");
     }
 
@@ -186,7 +180,7 @@ mod tests {
         check(None, "--command-timeout");
         check(
             Some("connection error: node:1: Connection refused"),
-            "does the server run",
+            "server is running",
         );
         check(
             Some("node:1: invalid peer certificate: UnknownIssuer"),

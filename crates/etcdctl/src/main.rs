@@ -1,15 +1,13 @@
-//! `etcdctl`: the command line client of Kvorum, as etcd 3.7.1 has it.
+//! `etcdctl`: Kvorum's command line client, compatible with etcd 3.7.1.
 //!
-//! What a user or a script sees is etcd's, byte for byte: commands, flags, help, output in every
-//! format, error texts, exit codes. One table ([`commands`]) holds every command and flag; help,
-//! parsing and environment come from it. The rooms, in reading order:
+//! Commands, flags, help, output, error messages and exit codes match etcd byte for byte.
 //!
-//! - [`commands`]: the table.
-//! - [`settings`]: environment, global flags, and the client that follows from them.
-//! - [`run`]: a function per command, from arguments to requests.
-//! - [`output`]: from responses to bytes, a file per format.
+//! - [`commands`]: definitions of all commands and flags.
+//! - [`settings`]: environment variables, global flags and client setup.
+//! - [`run`]: one function per command.
+//! - [`output`]: response formatting, one file per format.
 //!
-//! The crate `kvorum-cli` finds the command, reads its flags and writes help.
+//! Parsing and help are in `kvorum-cli`.
 
 mod commands;
 mod failure;
@@ -42,10 +40,10 @@ fn start(arguments: &[Vec<u8>]) -> Result<(), Failure> {
     if v2::is_selected(arguments) {
         return v2::run(arguments);
     }
-    let found = line::find(&commands::TOOL, arguments)?;
-    let line = found.parse()?;
-    let Some(action) = found.command.action.filter(|_| !line.flag("help")) else {
-        print_text(&found.help());
+    let resolved = line::find(&commands::TOOL, arguments)?;
+    let line = resolved.parse()?;
+    let Some(action) = resolved.command.action.filter(|_| !line.flag("help")) else {
+        print_text(&resolved.help());
         return Ok(());
     };
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -54,7 +52,7 @@ fn start(arguments: &[Vec<u8>]) -> Result<(), Failure> {
         .build();
     let runtime = runtime.map_err(|error| Failure::error(error.to_string()))?;
     let result = runtime.block_on(run::run(action, line));
-    // A thread may sit in a read of standard input, for which nobody waits any more.
+    // Don't wait for a thread that may be blocked reading stdin.
     runtime.shutdown_background();
     result
 }

@@ -1,23 +1,21 @@
-//! Passwords that a person types.
+//! Interactive password prompts.
 
 use std::io::{BufRead as _, Write as _};
 
 use rustix::termios::{LocalModes, OptionalActions, Termios, isatty, tcgetattr, tcsetattr};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Exit code when the person gives up.
 const GIVEN_UP: i32 = 255;
 
-/// Shows a prompt and reads a line, which a terminal does not show. An input that has ended is an
-/// empty line.
+/// Prints the prompt and reads a line without echo. EOF yields an empty password.
 ///
 /// # Errors
 /// The input cannot be read.
 pub(crate) async fn ask(prompt: &str) -> Result<String, String> {
     let mut out = std::io::stdout();
-    // Before the prompt: a script types as soon as it sees it, and nothing of that may be shown.
-    let quiet = Quiet::start();
-    // Nobody reads the prompt when this fails; the line may come all the same.
+    // Disable echo first: a script starts typing as soon as it sees the prompt.
+    let no_echo = Quiet::start();
+    // The password can be read even if the prompt cannot be written.
     let _ = out.write_all(prompt.as_bytes()).and_then(|()| out.flush());
     let read = tokio::task::spawn_blocking(|| {
         let mut line = String::new();
@@ -26,12 +24,12 @@ pub(crate) async fn ask(prompt: &str) -> Result<String, String> {
     let line = tokio::select! {
         line = read => line,
         () = stopped() => {
-            drop(quiet);
+            drop(no_echo);
             std::process::exit(GIVEN_UP);
         }
     };
-    drop(quiet);
-    // The line feed that was typed was not shown.
+    drop(no_echo);
+    // The typed newline was not echoed.
     let _ = out.write_all(b"\n").and_then(|()| out.flush());
     let failed = |error: String| format!("failed during password entry: {error}");
     let line = line.map_err(|error| failed(error.to_string()))?;
@@ -39,7 +37,6 @@ pub(crate) async fn ask(prompt: &str) -> Result<String, String> {
     Ok(line.trim().to_owned())
 }
 
-/// SIGINT, SIGTERM or SIGHUP.
 async fn stopped() {
     let kinds = [
         SignalKind::interrupt(),
@@ -56,7 +53,7 @@ async fn stopped() {
     }
 }
 
-/// A terminal that does not show what is typed, until this is dropped. It keeps what was typed ahead.
+/// Disables terminal echo until dropped, without discarding typed-ahead input.
 struct Quiet(Option<Termios>);
 
 impl Quiet {
@@ -78,7 +75,7 @@ impl Quiet {
 impl Drop for Quiet {
     fn drop(&mut self) {
         if let Some(before) = &self.0 {
-            // A terminal that went away needs no repair.
+            // If the terminal is gone, there is nothing to restore.
             let _ = tcsetattr(std::io::stdin(), OptionalActions::Now, before);
         }
     }

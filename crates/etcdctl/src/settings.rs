@@ -1,7 +1,6 @@
-//! Global flags and the environment, and the client and output form that follow from them.
+//! Builds the client and the printer from global flags and environment variables.
 //!
-//! Each flag can come from `ETCDCTL_` and its name in capitals. Giving one both ways is an error:
-//! nobody could tell which of them was meant.
+//! Each flag can also be set as `ETCDCTL_<NAME>`. Setting both is ambiguous and therefore an error.
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/global.go`; `pkg/flags/flag.go`.
 
@@ -20,12 +19,12 @@ use kvorum_cli::{go, input};
 use kvorum_proto::list;
 
 const PREFIX: &str = "ETCDCTL_";
-/// Variables of the environment that are no flags, but known: they belong to `watch`.
+/// Recognized by `watch`, although they do not correspond to flags.
 const OF_WATCH: [&str; 2] = ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
-/// Flags that take a file name, of which an empty one is an error of its own.
+/// Passing an empty value to these flags is an error.
 const FILES: [&str; 3] = ["cert", "key", "cacert"];
 
-/// What every command that speaks with a server needs.
+/// Connection and output settings shared by all commands that contact a server.
 #[derive(Clone)]
 pub(crate) struct Settings {
     config: Config,
@@ -63,7 +62,7 @@ impl Settings {
             "table" => Format::Table,
             _ => return Err(Failure::new(BAD_FEATURE, "unsupported output format")),
         };
-        // Of two mistakes that of the output form is told first.
+        // An invalid output format is reported before TLS errors.
         config.tls = secure.tls()?;
         Ok(Self {
             config,
@@ -76,32 +75,31 @@ impl Settings {
         })
     }
 
-    /// The endpoints as they were given.
     pub(crate) fn endpoints(&self) -> &[String] {
         &self.config.endpoints
     }
 
-    /// A client for all endpoints, whose calls wait as long as it takes.
+    /// Connects for calls that may wait indefinitely.
     ///
     /// # Errors
-    /// Endpoints that cannot be used, a user whom the server does not let in.
+    /// An endpoint is invalid or authentication fails.
     pub(crate) async fn patient_client(&self) -> Result<Client, Failure> {
         connect(&self.config).await
     }
 
-    /// A client for all endpoints, with `--command-timeout`.
+    /// Connects for calls limited by `--command-timeout`.
     ///
     /// # Errors
-    /// As [`Settings::patient_client`].
+    /// See [`Settings::patient_client`].
     pub(crate) async fn client(&self) -> Result<Client, Failure> {
         let client = self.patient_client().await?;
         Ok(client.with_timeout(self.command_timeout))
     }
 
-    /// A client for another cluster, reached in the same way but for what these say.
+    /// Connects with the same settings, except for endpoint, TLS and credentials.
     ///
     /// # Errors
-    /// As [`Settings::patient_client`], and files that cannot be used.
+    /// See [`Settings::patient_client`]. Also fails if a TLS file is invalid.
     pub(crate) async fn client_for(
         &self,
         endpoint: &str,
@@ -117,12 +115,10 @@ impl Settings {
         connect(&config).await
     }
 
-    /// How to reach the servers.
     pub(crate) fn config(&self) -> &Config {
         &self.config
     }
 
-    /// `--command-timeout`.
     pub(crate) fn command_timeout(&self) -> Duration {
         self.command_timeout
     }
@@ -154,7 +150,7 @@ fn environment(line: &mut Line, is_watch: bool) -> Result<(), Failure> {
             continue;
         }
         if let Err(error) = line.take(flag, &value) {
-            // Ignored, it would lead to another endpoint or user than the one that was meant.
+            // Ignoring it could silently select the wrong endpoint or user.
             if str::from_utf8(&value).is_err() {
                 return Err(Failure::error(format!("{name}: {error}")));
             }
@@ -164,7 +160,7 @@ fn environment(line: &mut Line, is_watch: bool) -> Result<(), Failure> {
             ];
             log(
                 "warn",
-                "invalid value of environment variable is ignored",
+                "ignoring environment variable with invalid value",
                 &fields,
             );
         }
@@ -227,7 +223,7 @@ fn redacted_setting(variable: &str, value: &str) -> String {
     format!("{variable}={shown}")
 }
 
-/// The endpoints that were given, or found by `--discovery-srv`.
+/// Returns the endpoints found through `--discovery-srv`, or else the configured ones.
 async fn endpoints(line: &Line) -> Result<Vec<String>, Failure> {
     let domain = line.text("discovery-srv");
     if !domain.is_empty() {
@@ -247,7 +243,7 @@ async fn endpoints(line: &Line) -> Result<Vec<String>, Failure> {
     Ok(given_endpoints(line))
 }
 
-/// The endpoints of flag or variable, without what scripts leave around them.
+/// Returns `--endpoints` without stray quotes and whitespace.
 pub(crate) fn given_endpoints(line: &Line) -> Vec<String> {
     let given = line.list("endpoints").join(",");
     let items = list::items(&given).into_iter();
@@ -263,19 +259,18 @@ async fn connect(config: &Config) -> Result<Client, Failure> {
         Error::NoEndpoints => failure::call(BAD_CONNECTION, &error),
         _ => failure::call(BAD_ARGS, &error),
     })?;
-    let known = client
+    let authenticated = client
         .with_timeout(config.dial_timeout)
         .authenticate()
         .await;
-    known.map_err(|error| failure::call(BAD_CONNECTION, &error))?;
+    authenticated.map_err(|error| failure::call(BAD_CONNECTION, &error))?;
     Ok(client)
 }
 
-/// What the flags say about TLS.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Secure {
     pub(crate) options: TlsOptions,
-    /// Plain text is allowed where nothing else is said.
+    /// Use plaintext unless a TLS option is set.
     pub(crate) insecure: bool,
 }
 
@@ -301,7 +296,7 @@ impl Secure {
         })
     }
 
-    /// The configuration that follows; none if nothing asks for TLS.
+    /// Returns `None` if no flag enables TLS.
     pub(crate) fn tls(&self) -> Result<Option<Tls>, Failure> {
         let options = &self.options;
         if self.insecure && *options == TlsOptions::default() {
@@ -313,7 +308,6 @@ impl Secure {
     }
 }
 
-/// A flag that names a file; none if it was not given.
 pub(crate) fn file(line: &Line, name: &str) -> Option<PathBuf> {
     Some(line.path(name)).filter(|file| !file.as_os_str().is_empty())
 }
@@ -326,7 +320,7 @@ async fn credentials(line: &Line) -> Result<Option<Credentials>, Failure> {
     user(&line.text("user"), &line.text("password"), "Password: ").await
 }
 
-/// A user and the password: from its own flag, behind a colon, or asked for.
+/// Takes the password from `password`, from `user:password`, or from a prompt, in that order.
 pub(crate) async fn user(
     user: &str,
     password: &str,
@@ -340,7 +334,7 @@ pub(crate) async fn user(
         Some((user, password)) => (user, password.to_owned()),
         None => (user, ask(prompt).await.map_err(Failure::error)?),
     };
-    // Without a password there is nothing that could be shown.
+    // An empty password means no authentication.
     Ok((!password.is_empty()).then(|| Credentials::Password {
         user: user.to_owned(),
         password,

@@ -1,4 +1,4 @@
-//! Commands about keys and leases.
+//! Key-value and lease commands.
 
 use kvorum_cli::{Command, Flag};
 

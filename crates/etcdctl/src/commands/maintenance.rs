@@ -1,4 +1,4 @@
-//! Commands about members and their state.
+//! Cluster maintenance commands.
 
 use kvorum_cli::{Command, Flag};
 

@@ -1,7 +1,7 @@
 //! The table of commands and flags: names, help texts, defaults.
 //!
-//! Help, parsing and the environment are read from here and nowhere else. Commands stand in the
-//! order of their names, as help shows them.
+//! Help, parsing and environment variables are all derived from this table. Keep commands sorted by name:
+//! help prints them in order.
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3`.
 
@@ -19,7 +19,6 @@ const CONCURRENCY: &str = "Concurrency commands";
 const AUTHENTICATION: &str = "Authentication commands";
 const UTILITY: &str = "Utility commands";
 
-/// What a command does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     AlarmDisarm,
@@ -76,7 +75,6 @@ pub(crate) enum Action {
     Watch,
 }
 
-/// A command without commands below it.
 const fn leaf(
     name: &'static str,
     usage: &'static str,
@@ -92,7 +90,6 @@ const fn leaf(
     }
 }
 
-/// The tool.
 pub(crate) static TOOL: Tool<Action> = Tool {
     root: Command {
         name: "etcdctl",
@@ -135,7 +132,7 @@ pub(crate) static TOOL: Tool<Action> = Tool {
     repeats_errors: false,
 };
 
-/// Flags of every command. Their help is shown by `options` alone.
+/// Listed only by the `options` command.
 pub(crate) const GLOBAL: &[Flag] = &[
     Flag::text(
         "auth-jwt-token",
@@ -252,7 +249,6 @@ mod tests {
             .collect()
     }
 
-    /// What a line calls: the command, its arguments, and one flag's value.
     fn check(text: &str, command: &str, arguments: &str, flag: &str, value: &Value) {
         let found = find(&TOOL, &words(text)).expect(text);
         assert_eq!(found.command.name, command, "{text}");
@@ -316,7 +312,7 @@ mod tests {
         };
         assert!(refused("gett").is_some_and(|text| text.contains(r"Did you mean this?\n\tget\n")));
         assert!(refused("nonsense").is_some_and(|text| !text.contains("Did you mean")));
-        // Two commands begin with it.
+        // Ambiguous prefix.
         assert!(refused("l").is_some());
         assert!(refused("pu").is_none());
     }

@@ -1,4 +1,4 @@
-//! Commands about the tool itself, and larger tasks.
+//! Utility commands.
 
 use kvorum_cli::{Command, Flag, Kind};
 

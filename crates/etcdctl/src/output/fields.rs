@@ -1,4 +1,4 @@
-//! The format `fields`: a name and a value per line.
+//! The `fields` output format: one name and value per line.
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/printer_fields.go`.
 
@@ -14,7 +14,7 @@ use kvorum_proto::mvccpb::KeyValue;
 use super::{Health, Printer, Reply};
 use kvorum_cli::go;
 
-/// None if the format has no form for the reply.
+/// Returns `None` if this format does not support the reply.
 pub(super) fn render(printer: &Printer, reply: &Reply) -> Option<String> {
     let mut fields = Fields {
         hex: printer.hex,
@@ -90,7 +90,7 @@ pub(super) fn render(printer: &Printer, reply: &Reply) -> Option<String> {
         Reply::Role(_, response) => {
             fields.header(response.header.as_ref());
             for permission in &response.perm {
-                // Two blanks stand before the type.
+                // etcd prints two spaces before the type.
                 let kind = permission.perm_type().as_str_name();
                 fields.line("PermType", format_args!(" {kind}"));
                 fields.line("Key", go::quote(&permission.key));
@@ -132,7 +132,6 @@ impl Fields {
         self.line(name, go::quote(value.as_bytes()));
     }
 
-    /// An empty line.
     fn end(&mut self) {
         self.text.push('\n');
     }
@@ -158,7 +157,7 @@ impl Fields {
         let header = header.copied().unwrap_or_default();
         self.id("ClusterID", header.cluster_id);
         self.id("MemberID", header.member_id);
-        // Answers that are not about keys have none.
+        // Non-KV responses have no revision.
         if header.revision > 0 {
             self.line("Revision", header.revision);
         }

@@ -1,7 +1,7 @@
-//! The format `json`: one line, numbers as numbers, bytes in base64, nothing for zero.
+//! The `json` output format: a single line, bytes in base64, zero values omitted.
 //!
-//! Names and order are those of Go's structures, which are the messages of the wire for keys and
-//! members, and structures of the client library for leases and watches.
+//! Field names and order follow the Go structs: protobuf messages for keys and members, client library
+//! structs for leases and watches.
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/printer_json.go`; `client/v3/lease.go`, `watch.go`.
 
@@ -137,7 +137,7 @@ pub(super) fn render(printer: &Printer, reply: &Reply) -> String {
     json + "\n"
 }
 
-/// Fields that are messages; left out if there is none.
+/// Adds protobuf messages as fields, omitting `None`.
 trait Messages {
     fn header(self, header: Option<&ResponseHeader>) -> Self;
     fn pair(self, name: &str, kv: Option<&KeyValue>) -> Self;

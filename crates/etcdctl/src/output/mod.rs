@@ -1,7 +1,6 @@
-//! From a response to the bytes that a user or a script reads.
+//! Formats responses for output.
 //!
-//! Each format is a pure function of a [`Reply`]. A format that has no form for a reply says so,
-//! and the command fails with that.
+//! Each format is a function of a [`Reply`]. The command fails if the format does not support the reply.
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/printer.go` and the files beside it.
 
@@ -35,17 +34,16 @@ pub(crate) enum Format {
     Table,
 }
 
-/// How to write.
+/// Prints replies in the selected format.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Printer {
     pub(crate) format: Format,
-    /// Bytes, and some IDs, in hex.
+    /// Print bytes and some IDs in hex.
     pub(crate) hex: bool,
-    /// Values without their keys.
+    /// Omit keys.
     pub(crate) values_only: bool,
 }
 
-/// What can be written.
 pub(crate) enum Reply {
     Put(PutResponse),
     Range(RangeResponse),
@@ -56,7 +54,7 @@ pub(crate) enum Reply {
     /// With the ID of the lease, which the response lacks.
     LeaseRevoke(i64, LeaseRevokeResponse),
     LeaseKeepAlive(LeaseKeepAliveResponse),
-    /// With whether keys were asked for.
+    /// The flag says whether keys were requested.
     LeaseTimeToLive(LeaseTimeToLiveResponse, bool),
     Leases(LeaseLeasesResponse),
     Alarms(AlarmResponse),
@@ -68,8 +66,7 @@ pub(crate) enum Reply {
     Health(Vec<Health>),
     Status(Vec<(String, StatusResponse)>),
     Hashes(Vec<(String, HashKvResponse)>),
-    /// A change of users or roles, or the like, whose answer is a header alone: what it did, which
-    /// may name a key.
+    /// A header-only response and the message to print. The message is bytes because it may contain a key.
     Done(Vec<u8>, Option<ResponseHeader>),
     /// With the name of the role.
     Role(String, AuthRoleGetResponse),
@@ -78,26 +75,24 @@ pub(crate) enum Reply {
     User(String, AuthUserGetResponse),
     Users(AuthUserListResponse),
     AuthStatus(AuthStatusResponse),
-    /// With the word for what was done.
+    /// With the name of the action.
     Downgrade(&'static str, DowngradeResponse),
-    /// From and to whom.
+    /// Old leader, new leader.
     LeaderMoved(MemberId, MemberId, MoveLeaderResponse),
 }
 
-/// What `endpoint health` found out about one endpoint.
 pub(crate) struct Health {
     pub(crate) endpoint: String,
     pub(crate) healthy: bool,
-    /// How long the answer took, as text.
+    /// Formatted response time.
     pub(crate) took: String,
-    /// What is wrong; empty when nothing is.
+    /// Empty if healthy.
     pub(crate) error: String,
 }
 
 impl Reply {
-    /// A change whose answer is a header alone.
-    pub(crate) fn done(what: impl Into<Vec<u8>>, header: Option<ResponseHeader>) -> Self {
-        Self::Done(what.into(), header)
+    pub(crate) fn done(message: impl Into<Vec<u8>>, header: Option<ResponseHeader>) -> Self {
+        Self::Done(message.into(), header)
     }
 }
 
@@ -105,7 +100,7 @@ impl Printer {
     /// Writes the reply to standard output.
     ///
     /// # Errors
-    /// The format has no form for it.
+    /// The format does not support the reply.
     pub(crate) fn print(&self, reply: &Reply) -> Result<(), Failure> {
         let bytes = self.render(reply)?;
         print_bytes(&bytes);

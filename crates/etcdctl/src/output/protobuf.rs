@@ -1,7 +1,7 @@
-//! The format `protobuf`: the message as it travels, without a line feed.
+//! The `protobuf` output format: the encoded message, without a newline.
 //!
-//! Two oddities of the official tool are kept, as scripts may live with them: answers about leases
-//! are their header alone, and a revoked lease has no form at all.
+//! Two quirks of the official tool are kept, because scripts may rely on them: lease responses print only
+//! their header, and `lease revoke` is unsupported.
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/printer_protobuf.go`.
 
@@ -43,7 +43,7 @@ pub(super) fn render(reply: &Reply) -> Result<Vec<u8>, Failure> {
         Reply::MemberUpdated(_, response) => response.encode_to_vec(),
         Reply::MemberPromoted(_, response) => response.encode_to_vec(),
         Reply::LeaderMoved(_, _, response) => response.encode_to_vec(),
-        // All answers that are a header alone have the same form.
+        // All header-only responses have the same encoding.
         Reply::Done(_, header) => AuthUserDeleteResponse { header: *header }.encode_to_vec(),
         Reply::Role(_, response) => response.encode_to_vec(),
         Reply::Roles(response) => response.encode_to_vec(),

@@ -1,4 +1,4 @@
-//! The format `simple`: lines for people and pipes.
+//! The `simple` output format: plain lines.
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/printer_simple.go`.
 
@@ -16,7 +16,7 @@ use kvorum_proto::mvccpb::KeyValue;
 
 use super::{Printer, Reply, table};
 
-/// Writes a line; a vector takes everything.
+/// `writeln!` for a `Vec`, which cannot fail.
 macro_rules! line {
     ($out:expr, $($format:tt)*) => {{
         let _ = writeln!($out, $($format)*);
@@ -173,7 +173,7 @@ fn names(out: &mut Vec<u8>, names: &[String]) {
     }
 }
 
-/// Who has this role, and nothing granted to it, may do everything.
+/// This role has full access without any grants.
 const ROOT: &str = "root";
 
 fn role(out: &mut Vec<u8>, name: &str, response: &AuthRoleGetResponse) {

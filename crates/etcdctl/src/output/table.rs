@@ -1,4 +1,4 @@
-//! The format `table`: a frame around rows, for the replies that are lists.
+//! The `table` output format, for replies that are lists.
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/printer_table.go` and `printer.go`.
 
@@ -38,7 +38,7 @@ const OF_STATUS: &[&str] = &[
     "DOWNGRADE ENABLED",
 ];
 
-/// None if the reply is no list.
+/// Returns `None` if the reply is not a list.
 pub(super) fn render(reply: &Reply) -> Option<String> {
     let (header, rows) = match reply {
         Reply::Members(response) => (OF_MEMBERS, members(response)),
@@ -88,7 +88,7 @@ pub(super) fn status(endpoints: &[(String, StatusResponse)]) -> Vec<Vec<String>>
             .map_or(0, |header| header.member_id);
         let downgrade = response.downgrade_info.clone().unwrap_or_default();
         let size = |bytes: i64| go::bytes_short(bytes.max(0).unsigned_abs());
-        // A server without a size has nothing that is not in use.
+        // A database size of zero is reported as 0% unused.
         let in_use = response
             .db_size_in_use
             .wrapping_mul(100)

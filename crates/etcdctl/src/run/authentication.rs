@@ -13,20 +13,18 @@ use crate::output::Reply;
 use crate::password::ask;
 use crate::settings::Settings;
 
-/// The user and the role that a cluster needs before it asks who a caller is.
+/// The user and role that must exist before authentication can be enabled.
 const ROOT: &str = "root";
-/// Refusal of a cluster whose root has no such role.
 const NO_ROOT_ROLE: &str = "etcdserver: root user does not have root role";
-/// Key, or end, without a bound.
 const UNBOUNDED: &[u8] = &[0];
 
-/// The names of users and roles, which are text; as many as a command has, or its complaint.
-fn arguments<const N: usize>(line: &Line, complaint: &str) -> Result<[String; N], Failure> {
+/// Returns exactly `N` user or role names, or fails with `usage`.
+fn arguments<const N: usize>(line: &Line, usage: &str) -> Result<[String; N], Failure> {
     let arguments: &[Vec<u8>; N] = line
         .arguments
         .as_slice()
         .try_into()
-        .map_err(|_| Failure::arguments(complaint))?;
+        .map_err(|_| Failure::arguments(usage))?;
     let mut names = [const { String::new() }; N];
     for (name, argument) in names.iter_mut().zip(arguments) {
         *name = input::text("name", argument)?;
@@ -34,13 +32,13 @@ fn arguments<const N: usize>(line: &Line, complaint: &str) -> Result<[String; N]
     Ok(names)
 }
 
-/// A password, which no message shows.
+/// The error message must not include the password.
 fn password_of(bytes: &[u8]) -> Result<String, Failure> {
     let text = str::from_utf8(bytes).map(str::to_owned);
     text.map_err(|_| Failure::arguments("the password is not valid UTF-8"))
 }
 
-/// The client for commands that wait as long as it takes, as all about users and roles do.
+/// User and role commands have no timeout.
 async fn open(line: &mut Line) -> Result<(Settings, Client), Failure> {
     let settings = settings(line).await?;
     let client = settings.patient_client().await?;
@@ -154,8 +152,8 @@ pub(super) async fn user_passwd(mut line: Line) -> Result<(), Failure> {
 }
 
 pub(super) async fn user_grant_role(mut line: Line) -> Result<(), Failure> {
-    let complaint = "user grant command requires user name and role name as its argument";
-    let [user, role] = arguments(&line, complaint)?;
+    let usage = "user grant command requires user name and role name as its argument";
+    let [user, role] = arguments(&line, usage)?;
     let (settings, client) = open(&mut line).await?;
     let response = client.user_grant_role(&user, &role).await.map_err(failed)?;
     let text = format!("Role {role} is granted to user {user}");
@@ -163,8 +161,8 @@ pub(super) async fn user_grant_role(mut line: Line) -> Result<(), Failure> {
 }
 
 pub(super) async fn user_revoke_role(mut line: Line) -> Result<(), Failure> {
-    let complaint = "user revoke-role requires user name and role name as its argument";
-    let [user, role] = arguments(&line, complaint)?;
+    let usage = "user revoke-role requires user name and role name as its argument";
+    let [user, role] = arguments(&line, usage)?;
     let (settings, client) = open(&mut line).await?;
     let response = client.user_revoke_role(&user, &role).await;
     let response = response.map_err(failed)?;
@@ -172,12 +170,11 @@ pub(super) async fn user_revoke_role(mut line: Line) -> Result<(), Failure> {
     settings.printer.print(&Reply::done(text, response.header))
 }
 
-/// A password for this user: typed twice, or with `--interactive=false` the first word of the
-/// input.
+/// Prompts twice or, with `--interactive=false`, takes the first word on stdin.
 async fn new_password(line: &Line, user: &str) -> Result<String, Failure> {
     if !line.flag("interactive") {
         let mut text = Vec::new();
-        // Without an input the password is empty, which the server judges.
+        // Without input the password is empty; the server decides whether that is allowed.
         let _ = std::io::stdin().lock().read_until(b'\n', &mut text);
         let mut words = text.split(u8::is_ascii_whitespace);
         let first = words.find(|word| !word.is_empty());
@@ -284,7 +281,7 @@ pub(super) async fn role_revoke_permission(mut line: Line) -> Result<(), Failure
 const REVOKE_USAGE: &str =
     "role revoke-permission command requires role name and key [endkey] as its argument";
 
-/// The keys of a permission. An empty key is the least one; with a flag it means all keys.
+/// An empty key means the smallest key or, with `--prefix` or `--from-key`, all keys.
 fn permission_range(line: &Line, keys: &[Vec<u8>]) -> Result<KeyRange, Failure> {
     let (prefix, from_key) = (line.flag("prefix"), line.flag("from-key"));
     let [key, rest @ ..] = keys else {

@@ -1,4 +1,4 @@
-//! `check`: how fast a cluster writes, and how much memory keys cost it.
+//! `check perf` and `check datascale`: write performance and memory use.
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/check.go`, `util.go`; `pkg/report/report.go`.
 
@@ -21,28 +21,25 @@ use super::settings;
 use crate::failure::failed;
 use crate::settings::Settings;
 
-/// How long `check perf` writes.
 const DURATION: Duration = Duration::from_secs(60);
-/// How long a cleanup may take, and each step of it.
+/// Timeout of each cleanup step.
 const CLEANUP_LIMIT: Duration = Duration::from_secs(30);
-/// Bytes behind the prefix of each key, and bytes of each value.
+/// Key size (excluding the prefix) and value size for `check perf`.
 const PERFORMANCE_BYTES: (usize, usize) = (256, 1024);
-/// The same for `check datascale`.
+/// Key and value size for `check datascale`.
 const DATASCALE_BYTES: (usize, usize) = (512, 512);
-/// What a pair of `check datascale` counts as, in bytes.
+/// The size per key-value pair that `check datascale` reports.
 const PAIR_BYTES: usize = 1024;
-/// Share of the wanted throughput that is good enough.
+/// Fraction of the target throughput required to pass.
 const THROUGHPUT_SHARE_MIN: f64 = 0.9;
-/// Longest time that a request may take, in seconds.
 const SLOWEST_SECONDS_MAX: f64 = 0.5;
-/// Largest standard deviation, in seconds.
+/// Maximum standard deviation of the latency.
 const DEVIATION_SECONDS_MAX: f64 = 0.1;
 const MEMORY_METRIC: &str = "process_resident_memory_bytes";
 
-/// A workload.
 struct Load {
     names: [&'static str; 2],
-    /// Writes per second of `check perf`.
+    /// Target write rate of `check perf`.
     per_second: u32,
     /// Pairs that `check datascale` writes.
     pairs: u64,
@@ -76,7 +73,7 @@ const LOADS: [Load; 4] = [
     },
 ];
 
-/// What both checks need.
+/// State shared by `check perf` and `check datascale`.
 struct Check {
     load: &'static Load,
     prefix: Vec<u8>,
@@ -109,7 +106,6 @@ impl Check {
         })
     }
 
-    /// Refuses to write where keys are.
     async fn find_empty(&self, quote: &str) -> Result<(), Failure> {
         let range = KeyRange::prefix(self.prefix.clone());
         let request = RangeRequest {
@@ -130,7 +126,7 @@ impl Check {
         Err(Failure::new(INVALID_INPUT, text))
     }
 
-    /// Deletes what was written; the revision of that.
+    /// Returns the revision of the deletion.
     async fn delete(&self) -> Result<i64, kvorum_client::Error> {
         let range = KeyRange::prefix(self.prefix.clone());
         let request = DeleteRangeRequest {
@@ -173,20 +169,20 @@ impl Check {
         Ok(())
     }
 
-    /// A task per client that writes what comes through the channel.
+    /// Spawns one task per client. The tasks execute puts from the returned channel.
     fn start_writers(&self) -> (mpsc::Sender<PutRequest>, mpsc::UnboundedReceiver<Answer>) {
         let (requests, queue) = mpsc::channel(self.load.clients);
-        let (report, answers) = mpsc::unbounded_channel();
+        let (report, results) = mpsc::unbounded_channel();
         let queue = Arc::new(Mutex::new(queue));
         for client in self.clients.clone() {
             let (queue, report) = (Arc::clone(&queue), report.clone());
             tokio::spawn(async move { write(&client, &queue, &report).await });
         }
-        (requests, answers)
+        (requests, results)
     }
 }
 
-/// How long a write took in seconds, or why it failed.
+/// Latency in seconds, or an error message.
 type Answer = Result<f64, String>;
 
 async fn write(
@@ -198,14 +194,14 @@ async fn write(
         let request = queue.lock().await.recv().await;
         let Some(request) = request else { return };
         let started = Instant::now();
-        let answer = client.put(&request).await;
+        let result = client.put(&request).await;
         let took = started.elapsed().as_secs_f64();
-        // Whoever counts is gone when the check is over.
-        let _ = report.send(answer.map(|_| took).map_err(|error| error.to_string()));
+        // The receiver is dropped when the check ends.
+        let _ = report.send(result.map(|_| took).map_err(|error| error.to_string()));
     }
 }
 
-/// Makes requests for keys that are unlikely to meet.
+/// Generates puts with random keys.
 struct Requests {
     prefix: Vec<u8>,
     key_bytes: usize,
@@ -238,7 +234,6 @@ impl Requests {
     }
 }
 
-/// What the writers report.
 #[derive(Default)]
 struct Report {
     /// In seconds.
@@ -247,8 +242,8 @@ struct Report {
 }
 
 impl Report {
-    fn add(&mut self, answer: Answer) {
-        match answer {
+    fn add(&mut self, result: Answer) {
+        match result {
             Ok(latency) => self.latencies.push(latency),
             Err(error) => *self.errors.entry(error).or_default() += 1,
         }
@@ -258,7 +253,7 @@ impl Report {
         self.latencies.len() as u64 + self.errors.values().sum::<u64>()
     }
 
-    /// Says what failed; whether anything did.
+    /// Returns whether there were any errors.
     fn show_errors(&self) -> bool {
         if self.errors.is_empty() {
             return false;
@@ -270,10 +265,10 @@ impl Report {
         true
     }
 
-    /// The verdict line by line, and whether it is good.
+    /// Returns the lines to print and whether all thresholds were met.
     fn verdict(&self, per_second: u32, seconds: f64) -> (Vec<String>, bool) {
         let throughput = self.latencies.len() as f64 / seconds;
-        // Without a single answer the throughput says enough.
+        // Avoid dividing by zero. Without samples the throughput check fails anyway.
         let count = self.latencies.len().max(1) as f64;
         let slowest = self.latencies.iter().copied().fold(0.0, f64::max);
         let mean = self.latencies.iter().sum::<f64>() / count;
@@ -333,10 +328,10 @@ pub(super) async fn performance(mut line: Line) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Writes for a minute, or until a signal, and takes what the writers report.
+/// Writes for a minute or until interrupted.
 async fn measure(check: &Check) -> Result<Report, Failure> {
     let mut stop = Stop::new()?;
-    let (requests, mut answers) = check.start_writers();
+    let (requests, mut results) = check.start_writers();
     let source = Requests::new(&check.prefix, PERFORMANCE_BYTES);
     let offer = offer(source, requests, check.load.per_second);
     let mut offering = Box::pin(async {
@@ -352,8 +347,8 @@ async fn measure(check: &Check) -> Result<Report, Failure> {
     loop {
         tokio::select! {
             () = &mut offering, if is_offering => is_offering = false,
-            answer = answers.recv() => match answer {
-                Some(answer) => report.add(answer),
+            result = results.recv() => match result {
+                Some(result) => report.add(result),
                 None => return Ok(report),
             }
         }
@@ -361,7 +356,7 @@ async fn measure(check: &Check) -> Result<Report, Failure> {
     }
 }
 
-/// Offers requests at a steady pace. The channel closes with its sender when this ends.
+/// Returning drops the sender, which stops the writers.
 async fn offer(mut source: Requests, requests: mpsc::Sender<PutRequest>, per_second: u32) {
     let mut pace = interval(Duration::from_secs(1) / per_second);
     pace.set_missed_tick_behavior(MissedTickBehavior::Burst);
@@ -373,7 +368,7 @@ async fn offer(mut source: Requests, requests: mpsc::Sender<PutRequest>, per_sec
             }
         }
     };
-    // Its end is the end of the time, or of the writers.
+    // Timing out is the normal way to finish.
     let _ = timeout(DURATION, offering).await;
 }
 
@@ -385,7 +380,7 @@ pub(super) async fn datascale(mut line: Line) -> Result<(), Failure> {
     print_text(&format!(
         "Start data scale check for work load [{pairs} key-value pairs, {PAIR_BYTES} bytes per key-value, {clients} concurrent clients].\n"
     ));
-    let (requests, mut answers) = check.start_writers();
+    let (requests, mut results) = check.start_writers();
     let mut source = Requests::new(&check.prefix, DATASCALE_BYTES);
     tokio::spawn(async move {
         for _ in 0..pairs {
@@ -396,8 +391,8 @@ pub(super) async fn datascale(mut line: Line) -> Result<(), Failure> {
     });
     let mut report = Report::default();
     let mut bar = Progress::new(Unit::Things("pairs"), pairs);
-    while let Some(answer) = answers.recv().await {
-        report.add(answer);
+    while let Some(result) = results.recv().await {
+        report.add(result);
         bar.set(report.count());
     }
     drop(bar);
@@ -415,7 +410,7 @@ pub(super) async fn datascale(mut line: Line) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Memory of the first endpoint's process, in bytes.
+/// Resident memory of the first endpoint, in bytes.
 async fn memory(settings: &Settings, when: &str) -> Result<f64, Failure> {
     let page = fetch_page(settings.config(), "/metrics").await;
     let bytes = match page {

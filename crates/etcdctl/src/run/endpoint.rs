@@ -1,4 +1,4 @@
-//! What is asked of each endpoint by itself: `endpoint`, `defrag`; and `alarm`, `move-leader`.
+//! `endpoint`, `defrag`, `alarm` and `move-leader`.
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/ep_command.go`, `defrag_command.go`, `alarm_command.go`,
 //! `move_leader_command.go`.
@@ -19,7 +19,7 @@ use kvorum_cli::Line;
 use kvorum_cli::failure::{BAD_ARGS, BAD_CONNECTION, ERROR};
 use kvorum_cli::{complain, go, print_text};
 
-/// The endpoints as given, or with `--cluster` those that the members announce.
+/// The configured endpoints or, with `--cluster`, all members' client URLs.
 async fn endpoints(line: &Line, settings: &Settings) -> Result<Vec<String>, Failure> {
     if !line.flag("cluster") {
         return Ok(given_endpoints(line));
@@ -46,15 +46,15 @@ pub(super) async fn health(mut line: Line) -> Result<(), Failure> {
     let mut checks = JoinSet::new();
     for endpoint in endpoints(&line, &settings).await? {
         let settings = settings.for_endpoint(&endpoint);
-        // Whoever answers first stands first.
+        // Results are listed in completion order.
         checks.spawn(async move { check_health(&settings, endpoint).await });
     }
-    let mut found = Vec::new();
+    let mut results = Vec::new();
     while let Some(health) = checks.join_next().await {
-        found.push(health.map_err(|error| Failure::error(error.to_string()))??);
+        results.push(health.map_err(|error| Failure::error(error.to_string()))??);
     }
-    let unhealthy = found.iter().any(|health| !health.error.is_empty());
-    settings.printer.print(&Reply::Health(found))?;
+    let unhealthy = results.iter().any(|health| !health.error.is_empty());
+    settings.printer.print(&Reply::Health(results))?;
     if unhealthy {
         return Err(Failure::error("unhealthy cluster"));
     }
@@ -64,7 +64,7 @@ pub(super) async fn health(mut line: Line) -> Result<(), Failure> {
 async fn check_health(settings: &Settings, endpoint: String) -> Result<Health, Failure> {
     let client = match settings.client().await {
         Ok(client) => client,
-        // Nobody was let in, or a member announces what is no address: this endpoint's affair.
+        // A failed login or an invalid advertised URL only affects this endpoint.
         Err(failure) if [BAD_CONNECTION, BAD_ARGS].contains(&failure.code) => {
             return Ok(Health {
                 endpoint,
@@ -84,7 +84,7 @@ async fn check_health(settings: &Settings, endpoint: String) -> Result<Health, F
     let took = go::duration(started.elapsed());
     let error = match answer {
         Ok(_) => None,
-        // Whoever may not read the key has still seen a quorum answer.
+        // "Permission denied" still proves that a quorum responded.
         Err(Error::Status(status)) if status.code == Code::PERMISSION_DENIED => None,
         Err(error) => {
             warn_of(&error);
@@ -124,16 +124,16 @@ fn alarm_name(alarm: AlarmType) -> &'static str {
 
 pub(super) async fn status(mut line: Line) -> Result<(), Failure> {
     let settings = settings(&mut line).await?;
-    let mut found = Vec::new();
+    let mut results = Vec::new();
     let mut failed = false;
     for endpoint in endpoints(&line, &settings).await? {
-        let doing = "get the status of endpoint";
-        let Some(client) = client_of(&settings, &endpoint, doing).await? else {
+        let action = "get the status of endpoint";
+        let Some(client) = client_of(&settings, &endpoint, action).await? else {
             failed = true;
             continue;
         };
         match client.status().await {
-            Ok(response) => found.push((endpoint, response)),
+            Ok(response) => results.push((endpoint, response)),
             Err(error) => {
                 warn_of(&error);
                 complain(&format!(
@@ -143,7 +143,7 @@ pub(super) async fn status(mut line: Line) -> Result<(), Failure> {
             }
         }
     }
-    settings.printer.print(&Reply::Status(found))?;
+    settings.printer.print(&Reply::Status(results))?;
     if failed {
         Err(Failure::silent(ERROR))
     } else {
@@ -154,16 +154,16 @@ pub(super) async fn status(mut line: Line) -> Result<(), Failure> {
 pub(super) async fn hash(mut line: Line) -> Result<(), Failure> {
     let revision = line.int("rev");
     let settings = settings(&mut line).await?;
-    let mut found = Vec::new();
+    let mut results = Vec::new();
     let mut last_error = None;
     for endpoint in endpoints(&line, &settings).await? {
-        let doing = "get the hash of endpoint";
-        let Some(client) = client_of(&settings, &endpoint, doing).await? else {
-            last_error = Some(format!("{endpoint} is not an address"));
+        let action = "get the hash of endpoint";
+        let Some(client) = client_of(&settings, &endpoint, action).await? else {
+            last_error = Some(format!("{endpoint} is not a valid address"));
             continue;
         };
         match client.hash_kv(revision).await {
-            Ok(response) => found.push((endpoint, response)),
+            Ok(response) => results.push((endpoint, response)),
             Err(error) => {
                 warn_of(&error);
                 complain(&format!(
@@ -173,24 +173,25 @@ pub(super) async fn hash(mut line: Line) -> Result<(), Failure> {
             }
         }
     }
-    settings.printer.print(&Reply::Hashes(found))?;
+    settings.printer.print(&Reply::Hashes(results))?;
     match last_error {
         None => Ok(()),
         Some(error) => Err(Failure::error(error)),
     }
 }
 
-/// A client for one endpoint. None: it is not an address, which others need not suffer from, and which is told.
+/// If the endpoint is invalid, prints an error and returns `None`, so that the caller can continue with the
+/// others.
 async fn client_of(
     settings: &Settings,
     endpoint: &str,
-    doing: &str,
+    action: &str,
 ) -> Result<Option<Client>, Failure> {
     match settings.for_endpoint(endpoint).client().await {
         Ok(client) => Ok(Some(client)),
         Err(failure) if failure.code == BAD_ARGS => {
             let reason = failure.message();
-            complain(&format!("Failed to {doing} {endpoint} ({reason})"));
+            complain(&format!("Failed to {action} {endpoint} ({reason})"));
             Ok(None)
         }
         Err(failure) => Err(failure),
@@ -206,9 +207,9 @@ pub(super) async fn defragment(mut line: Line) -> Result<(), Failure> {
             continue;
         };
         let started = Instant::now();
-        let answer = client.defragment().await;
+        let response = client.defragment().await;
         let took = go::duration(started.elapsed());
-        match answer {
+        match response {
             Ok(_) => print_text(&format!(
                 "Finished defragmenting etcd member[{endpoint}]. took {took}\n"
             )),
@@ -244,7 +245,7 @@ pub(super) async fn alarm_list(mut line: Line) -> Result<(), Failure> {
     settings.printer.print(&Reply::Alarms(response))
 }
 
-/// Disarms every alarm that is active and shows what it disarmed.
+/// Disarms all active alarms and prints them.
 pub(super) async fn alarm_disarm(mut line: Line) -> Result<(), Failure> {
     if !line.arguments.is_empty() {
         return Err(Failure::arguments(
@@ -253,14 +254,14 @@ pub(super) async fn alarm_disarm(mut line: Line) -> Result<(), Failure> {
     }
     let settings = settings(&mut line).await?;
     let client = settings.client().await?;
-    let mut shown = client.alarm_list().await.map_err(failed)?;
-    let active = std::mem::take(&mut shown.alarms);
-    shown.header = None;
+    let mut disarmed = client.alarm_list().await.map_err(failed)?;
+    let active = std::mem::take(&mut disarmed.alarms);
+    disarmed.header = None;
     for alarm in active {
-        let answer = client.alarm_disarm(alarm).await.map_err(failed)?;
-        shown.alarms.extend(answer.alarms);
+        let response = client.alarm_disarm(alarm).await.map_err(failed)?;
+        disarmed.alarms.extend(response.alarms);
     }
-    settings.printer.print(&Reply::Alarms(shown))
+    settings.printer.print(&Reply::Alarms(disarmed))
 }
 
 pub(super) async fn move_leader(mut line: Line) -> Result<(), Failure> {

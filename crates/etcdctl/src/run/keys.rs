@@ -20,7 +20,7 @@ use kvorum_cli::failure::{BAD_FEATURE, ERROR};
 use kvorum_cli::go;
 use kvorum_cli::{complain, print_text};
 
-/// Time to think before a range is deleted that was not called one.
+/// Gives the user time to cancel a range delete issued without `--range`.
 const DELETE_PAUSE: Duration = Duration::from_secs(2);
 
 pub(super) async fn put(mut line: Line) -> Result<(), Failure> {
@@ -35,7 +35,7 @@ pub(super) async fn put(mut line: Line) -> Result<(), Failure> {
     settings.printer.print(&Reply::Put(response))
 }
 
-/// The request of a line; `input` has the value if the line has none.
+/// Builds the request. `input` supplies the value if it is not an argument.
 pub(super) fn put_request(
     line: &Line,
     input: impl FnOnce() -> Option<Vec<u8>>,
@@ -67,7 +67,7 @@ pub(super) fn put_request(
     })
 }
 
-/// All of standard input; none if there is nothing or it cannot be read.
+/// Returns `None` if stdin is empty or unreadable.
 fn standard_input() -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     std::io::stdin().lock().read_to_end(&mut bytes).ok()?;
@@ -119,11 +119,11 @@ pub(super) fn get_request(line: &Line) -> Result<RangeRequest, Failure> {
         range_end: range.range_end,
         limit: line.int("limit"),
         revision: line.int("rev").max(0),
-        // Keys come in their order anyway, and the server need not sort them again.
+        // Keys are already in this order, so spare the server the sort.
         sort_order: match (sort_order, sort_target) {
             (SortOrder::Ascend, SortTarget::Key) => SortOrder::None.into(),
-            // A stream comes in the order of keys. Servers refuse every other order if it is named, and
-            // else sort chunk by chunk, which is no order and loses keys.
+            // Streams only support key order. Servers reject other targets only if the order is explicit;
+            // otherwise they sort each chunk separately, which loses keys.
             (SortOrder::None, target) if target != SortTarget::Key && line.flag("stream") => {
                 SortOrder::Ascend.into()
             }
@@ -148,7 +148,6 @@ fn exclusive(line: &Line, one: &str, other: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The keys that the arguments, `--prefix` and `--from-key` mean together.
 fn key_range(line: &Line) -> Result<KeyRange, Failure> {
     let key = line.arguments.first().cloned().unwrap_or_default();
     let (prefix, from_key) = (line.flag("prefix"), line.flag("from-key"));
@@ -184,7 +183,7 @@ fn sort_target(text: &str) -> Result<SortTarget, Failure> {
     }
 }
 
-/// Bounds of revisions, 0 for none.
+/// 0 means unbounded.
 fn revisions(line: &Line, name: &str, min: &str, max: &str) -> Result<(i64, i64), Failure> {
     let (min, max) = (line.int(min), line.int(max));
     if max > 0 && min > max {

@@ -14,7 +14,6 @@ use kvorum_cli::Line;
 use kvorum_cli::failure::{BAD_CONNECTION, ERROR};
 use kvorum_cli::{go, print_text};
 
-/// The one argument, a lease in hex.
 fn lease_argument(line: &Line, usage: &str) -> Result<LeaseId, Failure> {
     let [lease] = line.arguments.as_slice() else {
         return Err(Failure::arguments(usage));
@@ -25,9 +24,9 @@ fn lease_argument(line: &Line, usage: &str) -> Result<LeaseId, Failure> {
     lease.map(LeaseId).map_err(bad)
 }
 
-fn failed_to(what: &str, error: &Error) -> Failure {
+fn failed_to(action: &str, error: &Error) -> Failure {
     warn_of(error);
-    Failure::new(ERROR, format!("failed to {what} lease ({error})"))
+    Failure::new(ERROR, format!("failed to {action} lease ({error})"))
 }
 
 pub(super) async fn grant(mut line: Line) -> Result<(), Failure> {
@@ -53,7 +52,7 @@ pub(super) async fn revoke(mut line: Line) -> Result<(), Failure> {
 }
 
 pub(super) async fn time_to_live(mut line: Line) -> Result<(), Failure> {
-    // Whether the server can be reached is not asked before the arguments are right.
+    // Validate the arguments before connecting.
     let lease = lease_argument(&line, "lease timetolive command needs lease ID as argument")?;
     let keys = line.flag("keys");
     let settings = settings(&mut line).await?;

@@ -12,7 +12,6 @@ use kvorum_cli::Failure;
 use kvorum_cli::Line;
 use kvorum_cli::{go, input, print_text};
 
-/// The one argument, a member in hex.
 fn member_argument(line: &Line) -> Result<MemberId, Failure> {
     let [member] = line.arguments.as_slice() else {
         return Err(Failure::arguments("member ID is not provided"));
@@ -67,7 +66,7 @@ pub(super) async fn add(mut line: Line) -> Result<(), Failure> {
         .await
         .map_err(failed)?;
     let added = response.member.as_ref().map(|member| member.id);
-    // How the new member has to be started.
+    // The `--initial-cluster` value for the new member.
     let listed = response.members.iter().flat_map(|member| {
         let shown = if Some(member.id) == added {
             &name

@@ -1,7 +1,7 @@
-//! `make-mirror`: copies keys into another cluster and follows their changes for ever.
+//! `make-mirror`: copies keys to another cluster and keeps them in sync.
 //!
-//! Whatever is written there does the same twice as once, so a write whose answer was lost is sent
-//! again: a mirror goes on when either cluster restarts.
+//! All writes to the destination are idempotent and are retried, so mirroring survives a restart of either
+//! cluster.
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/make_mirror_command.go`.
 
@@ -25,7 +25,7 @@ use crate::settings::{Secure, file, user};
 
 /// How often the number of copied pairs is shown.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
-/// How many pairs of the first copy are under way at once.
+/// Maximum number of concurrent puts during the initial copy.
 const PUTS_MAX: usize = 64;
 
 pub(super) async fn run(mut line: Line) -> Result<(), Failure> {
@@ -35,39 +35,39 @@ pub(super) async fn run(mut line: Line) -> Result<(), Failure> {
         ));
     };
     let destination = input::text("destination", destination)?;
-    let (dest_prefix, without) = (line.bytes("dest-prefix"), line.flag("no-dest-prefix"));
+    let (dest_prefix, no_dest_prefix) = (line.bytes("dest-prefix"), line.flag("no-dest-prefix"));
     let max_operations = usize::try_from(line.uint("max-txn-ops"));
-    let max_operations = max_operations.map_err(|_| Failure::new(BAD_FEATURE, "too many"))?;
+    let max_operations = max_operations.map_err(|_| Failure::new(BAD_FEATURE, "--max-txn-ops is too large"))?;
     let (name, password) = (line.text("dest-user"), line.text("dest-password"));
     let credentials = user(&name, &password, "Destination Password: ").await?;
-    let mut secure = Secure::default();
-    secure.options.ca_file = file(&line, "dest-cacert");
-    secure.options.cert_file = file(&line, "dest-cert");
-    secure.options.key_file = file(&line, "dest-key");
-    secure.insecure = line.flag("dest-insecure-transport");
+    let mut tls_flags = Secure::default();
+    tls_flags.options.ca_file = file(&line, "dest-cacert");
+    tls_flags.options.cert_file = file(&line, "dest-cert");
+    tls_flags.options.key_file = file(&line, "dest-key");
+    tls_flags.insecure = line.flag("dest-insecure-transport");
     let settings = settings(&mut line).await?;
-    let there = settings
-        .client_for(&destination, &secure, credentials)
+    let dest_client = settings
+        .client_for(&destination, &tls_flags, credentials)
         .await?;
-    let here = settings.patient_client().await?;
-    if without && !dest_prefix.is_empty() {
+    let source_client = settings.patient_client().await?;
+    if no_dest_prefix && !dest_prefix.is_empty() {
         let text =
             "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one";
         return Err(Failure::arguments(text));
     }
     let prefix = line.bytes("prefix");
-    let dest_prefix = match without || !dest_prefix.is_empty() {
+    let dest_prefix = match no_dest_prefix || !dest_prefix.is_empty() {
         true => dest_prefix,
         false => prefix.clone(),
     };
-    let copy = Copy {
-        there: there.with_repeated_writes(),
+    let writer = Copy {
+        there: dest_client.with_repeated_writes(),
         prefix: prefix.clone().into(),
         dest_prefix: dest_prefix.into(),
         max_operations,
         total: Arc::default(),
     };
-    let total = Arc::clone(&copy.total);
+    let total = Arc::clone(&writer.total);
     tokio::spawn(async move {
         loop {
             tokio::time::sleep(REPORT_INTERVAL).await;
@@ -75,26 +75,25 @@ pub(super) async fn run(mut line: Line) -> Result<(), Failure> {
         }
     });
     let mirror = match line.int("rev") {
-        ..=1 => Mirror::new(&here, prefix),
-        revision => Mirror::changes_from(&here, prefix, revision),
+        ..=1 => Mirror::new(&source_client, prefix),
+        revision => Mirror::changes_from(&source_client, prefix, revision),
     };
-    Err(failed(copy.run(mirror).await))
+    Err(failed(writer.run(mirror).await))
 }
 
-/// Where pairs go.
+/// Writes mirrored keys to the destination cluster.
 struct Copy {
     there: Client,
     prefix: Bytes,
-    /// Takes the place of the prefix.
+    /// Replaces `prefix` in the destination.
     dest_prefix: Bytes,
-    /// Operations of one transaction; 0: as many as come.
+    /// Maximum operations per transaction; 0 means unlimited.
     max_operations: usize,
     /// Pairs written and deleted so far.
     total: Arc<AtomicU64>,
 }
 
 impl Copy {
-    /// Goes on until something cannot be done.
     async fn run(&self, mirror: Mirror) -> Error {
         match self.follow(mirror).await {
             Ok(never) => match never {},
@@ -120,15 +119,15 @@ impl Copy {
         }
     }
 
-    /// Writes the pairs of a page, several at once: their order does not matter.
+    /// Order does not matter, so the puts run concurrently.
     async fn copy(&self, page: Vec<KeyValue>) -> Result<(), Error> {
         let mut puts: JoinSet<Result<(), Error>> = JoinSet::new();
         for kv in page {
             while puts.len() >= PUTS_MAX {
                 self.done(puts.join_next().await)?;
             }
-            let (there, put) = (self.there.clone(), self.put(&kv));
-            puts.spawn(async move { there.put(&put).await.map(drop) });
+            let (destination, put) = (self.there.clone(), self.put(&kv));
+            puts.spawn(async move { destination.put(&put).await.map(drop) });
         }
         while let Some(put) = puts.join_next().await {
             self.done(Some(put))?;
@@ -142,14 +141,14 @@ impl Copy {
     ) -> Result<(), Error> {
         match put {
             Some(Ok(put)) => put?,
-            Some(Err(_)) => return Err(Error::Protocol("a copy was broken off")),
+            Some(Err(_)) => return Err(Error::Protocol("mirror put task was aborted")),
             None => {}
         }
         self.total.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 
-    /// Does what events did, what one revision did in one transaction.
+    /// Applies each revision's events in one transaction, split at `max_operations`.
     async fn apply(&self, response: WatchResponse) -> Result<(), Error> {
         let mut operations = Vec::new();
         let mut revision = 0;

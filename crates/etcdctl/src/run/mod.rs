@@ -1,5 +1,5 @@
-//! A function per command: from arguments to requests, in the order in which etcd's tool looks at
-//! them, so that of two mistakes the same one is reported.
+//! One function per command. Arguments are validated in the same order as in etcd's tool, so both report the
+//! same error first.
 
 mod authentication;
 mod check;
@@ -26,9 +26,8 @@ use kvorum_cli::line::{self, Line};
 use kvorum_cli::{Failure, complain, completion, go, input, print_text, usage};
 use kvorum_client::DowngradeAction;
 
-/// Version of etcd that the tool is.
+/// The etcd version that this tool is compatible with.
 const VERSION: &str = "3.7.1";
-/// Version of the API that it speaks.
 const API_VERSION: &str = "3.7";
 
 pub(crate) async fn run(action: Action, line: Line) -> Result<(), Failure> {
@@ -102,7 +101,7 @@ pub(crate) async fn run(action: Action, line: Line) -> Result<(), Failure> {
     }
 }
 
-/// Writes the script for the shell of the one argument, which the table has checked.
+/// The shell name was validated during parsing.
 fn complete(line: &Line) {
     let shell = line.arguments.first().map(|shell| input::shown(shell));
     if let Some(script) = completion::script(&shell.unwrap_or_default(), TOOL.root.name) {
@@ -133,7 +132,7 @@ async fn settings(line: &mut Line) -> Result<Settings, Failure> {
     Settings::read(line, false).await
 }
 
-/// The value of `--consistency`: whether a read may be answered by one member alone.
+/// Parses `--consistency`.
 fn is_serializable(line: &Line) -> Result<bool, Failure> {
     let text = line.text("consistency");
     match text.as_str() {
@@ -147,8 +146,7 @@ fn is_serializable(line: &Line) -> Result<bool, Failure> {
     }
 }
 
-/// Starts a command of the user with more variables in its environment. It reads nothing: standard
-/// input may be the list of the loop in which the tool runs.
+/// The child gets no stdin, which may be feeding the shell loop that runs etcdctl.
 fn start_command(words: &[Vec<u8>], variables: Vec<(&str, OsString)>) -> Result<Child, String> {
     let Some((program, arguments)) = words.split_first() else {
         return Err("no command".to_owned());
@@ -170,7 +168,7 @@ fn start_command(words: &[Vec<u8>], variables: Vec<(&str, OsString)>) -> Result<
     })
 }
 
-/// How a command ended that did not succeed, in Go's words.
+/// Formats a failed exit status like Go.
 fn ending(status: ExitStatus) -> String {
     match status.code() {
         Some(code) => format!("exit status {code}"),

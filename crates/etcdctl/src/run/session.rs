@@ -1,4 +1,4 @@
-//! `lock` and `elect`: what is held as long as the tool, or its command, runs.
+//! `lock` and `elect`.
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/lock_command.go`, `elect_command.go`.
 
@@ -23,13 +23,12 @@ use kvorum_cli::{complain, go};
 
 /// Time to live of an election's session, in seconds.
 const ELECT_TTL: i64 = 60;
-/// What is said when the lease of a lock ends before its command.
 const LOCK_LOST: &str =
-    "Error: the lock is lost, its lease has expired or was revoked; ending the command";
-/// Exit code of a command that a signal ended, as Go passes it on.
+    "Error: the lock is lost because its lease expired or was revoked; terminating the command";
+/// Exit code if the child was killed by a signal, as in Go.
 const KILLED: u8 = 255;
 
-/// SIGINT and SIGTERM: the user wants to end it in order.
+/// Listens for SIGINT and SIGTERM.
 pub(super) struct Stop {
     interrupt: Signal,
     terminate: Signal,
@@ -86,8 +85,8 @@ pub(super) async fn lock(mut line: Line) -> Result<(), Failure> {
     }
 }
 
-/// Runs the command while the lock is held, and ends as it ends. When the lock is lost somebody else may
-/// hold it already, so the command is asked to end.
+/// Runs the command and propagates its exit code. If the lock is lost, another process may already hold it,
+/// so the command gets SIGTERM.
 async fn locked_command(
     mut session: Session,
     mutex: Mutex,
@@ -98,22 +97,22 @@ async fn locked_command(
         ("ETCD_LOCK_KEY", key),
         ("ETCD_LOCK_REV", mutex.header().revision.to_string().into()),
     ];
-    let ended = match start_command(command, variables) {
+    let exit = match start_command(command, variables) {
         Err(error) => Err(error),
-        Ok(mut running) => tokio::select! {
+        Ok(mut child) => tokio::select! {
             biased;
-            ended = running.wait() => ended.map_err(|error| go::os_error(&error)),
+            exit = child.wait() => exit.map_err(|error| go::os_error(&error)),
             () = session.expired() => {
                 complain(LOCK_LOST);
-                terminate(&running);
-                // The lock is gone either way; what the command makes of it is its own affair.
-                let _ = running.wait().await;
+                terminate(&child);
+                // The lock was lost, so fail regardless of the command's exit status.
+                let _ = child.wait().await;
                 return Err(Failure::silent(ERROR));
             }
         },
     };
     let unlocked = mutex.unlock().await;
-    match ended {
+    match exit {
         Ok(status) if status.success() => unlocked.map_err(failed),
         Ok(status) => {
             let code = status
@@ -126,11 +125,10 @@ async fn locked_command(
     }
 }
 
-/// Sends SIGTERM to a command that has not been waited for.
-fn terminate(running: &Child) {
-    let id = running.id().and_then(|id| i32::try_from(id).ok());
+fn terminate(child: &Child) {
+    let id = child.id().and_then(|id| i32::try_from(id).ok());
     if let Some(id) = id.and_then(Pid::from_raw) {
-        // It may have ended meanwhile, which is as good.
+        // It may already have exited.
         let _ = kill_process(id, rustix::process::Signal::TERM);
     }
 }
@@ -181,7 +179,7 @@ async fn campaign(
         () = stop.wait() => None,
     };
     let Some(election) = election else {
-        // The candidate's key goes with its lease.
+        // Revoking the lease deletes the candidate's key.
         session.close().await.map_err(failed)?;
         return Err(Failure::error("context canceled"));
     };

@@ -1,4 +1,4 @@
-//! `txn`: a transaction from three paragraphs of standard input.
+//! `txn`: reads a transaction from stdin, as three sections that each end with an empty line.
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/txn_command.go`; `util.go`, `Argify`.
 
@@ -53,7 +53,7 @@ fn invalid(message: String) -> Failure {
     Failure::new(INVALID_INPUT, message)
 }
 
-/// The next line of the paragraph; none at the empty line that ends it.
+/// Returns `None` at the empty line that ends the section.
 fn next_line() -> Result<Option<Vec<u8>>, Failure> {
     let mut text = Vec::new();
     let read = std::io::stdin().lock().read_until(b'\n', &mut text);
@@ -65,7 +65,7 @@ fn next_line() -> Result<Option<Vec<u8>>, Failure> {
     Ok((!text.is_empty()).then(|| text.to_owned()))
 }
 
-/// A condition like `mod("key") > "0"`.
+/// Parses a comparison such as `mod("key") > "0"`.
 fn condition(line: &[u8]) -> Result<Compare, String> {
     let malformed = || format!("malformed comparison: {}", input::shown(line));
     let open = line.iter().position(|&byte| byte == b'(');
@@ -101,7 +101,7 @@ fn condition(line: &[u8]) -> Result<Compare, String> {
         b"c" | b"create" => compare_create_revision(key, result, number(10)?),
         b"m" | b"mod" => compare_mod_revision(key, result, number(10)?),
         b"val" | b"value" => compare_value(key, result, value.clone()),
-        // In hex, as leases are written everywhere else. Official releases crash here.
+        // Hex, like all other lease IDs. Official releases crash here.
         b"lease" => compare_lease(key, result, number(16)?),
         _ => {
             let target = input::shown(target);
@@ -110,7 +110,7 @@ fn condition(line: &[u8]) -> Result<Compare, String> {
     })
 }
 
-/// Key, operator and value of `"key") OP "value"`, as far as they are there.
+/// Splits `"key") OP "value"` into key, operator and value. Any of them may be missing.
 fn parts(rest: &[u8]) -> (Option<Vec<u8>>, &[u8], Option<Vec<u8>>) {
     let Some((key, rest)) = go::scan_quoted(rest.trim_ascii_start()) else {
         return (None, b"", None);
@@ -118,7 +118,7 @@ fn parts(rest: &[u8]) -> (Option<Vec<u8>>, &[u8], Option<Vec<u8>>) {
     let Some(rest) = rest.strip_prefix(b")") else {
         return (Some(key), b"", None);
     };
-    // The operator stands apart from both.
+    // The operator must be surrounded by whitespace.
     let blank = rest.first().is_some_and(u8::is_ascii_whitespace);
     let rest = if blank { rest.trim_ascii_start() } else { b"" };
     let (operator, rest) = rest.split_at(end_of_word(rest));
@@ -126,7 +126,7 @@ fn parts(rest: &[u8]) -> (Option<Vec<u8>>, &[u8], Option<Vec<u8>>) {
     (Some(key), operator, value)
 }
 
-/// A request like `put key "value"`.
+/// Parses a request such as `put key "value"`.
 async fn operation(text: &[u8]) -> Result<Operation, Failure> {
     let words = words(text).map_err(invalid)?;
     let refused = || invalid(format!("invalid txn request: {}", input::shown(text)));
@@ -137,11 +137,11 @@ async fn operation(text: &[u8]) -> Result<Operation, Failure> {
         let text = input::shown(text);
         return Err(invalid(format!("invalid txn compare request: {text}")));
     }
-    let of_name = |command: &&Command<Action>| {
+    let matches_name = |command: &&Command<Action>| {
         ["put", "get", "del"].contains(&command.name) && command.name.as_bytes().starts_with(name)
     };
-    let mut fitting = TOOL.root.children.iter().filter(of_name);
-    let (Some(command), None) = (fitting.next(), fitting.next()) else {
+    let mut matching = TOOL.root.children.iter().filter(matches_name);
+    let (Some(command), None) = (matching.next(), matching.next()) else {
         return Err(refused());
     };
     let line = Line::parse_alone(command, rest).map_err(|_| {
@@ -149,14 +149,14 @@ async fn operation(text: &[u8]) -> Result<Operation, Failure> {
         refused()
     })?;
     match command.name {
-        // The input is the transaction, and no value.
+        // Stdin holds the transaction, so it cannot supply the value.
         "put" => Ok(keys::put_request(&line, || None)?.into()),
         "get" => Ok(keys::get_request(&line)?.into()),
         _ => Ok(keys::delete_request(&line).await?.into()),
     }
 }
 
-/// Splits at blanks, but not in quotes. Double quotes have escapes, single ones have none.
+/// Splits at unquoted whitespace. Escapes work only in double quotes.
 pub(super) fn words(text: &[u8]) -> Result<Vec<Vec<u8>>, String> {
     let mut words = Vec::new();
     let mut rest = text;
@@ -171,7 +171,7 @@ pub(super) fn words(text: &[u8]) -> Result<Vec<Vec<u8>>, String> {
             _ => Some(end_of_word(rest)),
         };
         let Some(length) = length else {
-            // A blank, or a quote that nothing closes.
+            // Whitespace or an unterminated quote.
             rest = &rest[1..];
             continue;
         };
@@ -189,13 +189,11 @@ pub(super) fn words(text: &[u8]) -> Result<Vec<Vec<u8>>, String> {
     Ok(words)
 }
 
-/// Where the next blank is, or the end.
 fn end_of_word(text: &[u8]) -> usize {
     let blank = text.iter().position(u8::is_ascii_whitespace);
     blank.unwrap_or(text.len())
 }
 
-/// Length of the double-quoted word at the beginning.
 fn double_quoted(text: &[u8]) -> Option<usize> {
     let mut escaped = false;
     for (at, byte) in text.iter().enumerate().skip(1) {
@@ -226,7 +224,7 @@ mod tests {
         check(b"put it's", &[b"put", b"it's"]);
         check(br#"put "open"#, &[b"put", b"open"]);
         check(b"", &[]);
-        // What is no text stays what it is, in every kind of quotes.
+        // Invalid UTF-8 is preserved, quoted or not.
         check(b"\xff '\xfe' \"\xfd\"", &[b"\xff", b"\xfe", b"\xfd"]);
     }
 
@@ -235,7 +233,7 @@ mod tests {
         let error = |text: &str| condition(text.as_bytes()).expect_err(text);
         assert!(condition(br#"lease("k") = "1f""#).is_ok());
         assert!(condition(br#"val("k")   !=   "v""#).is_ok());
-        let binary = condition(b"val(\"\xff\") = \"\xfe\"").expect("a condition");
+        let binary = condition(b"val(\"\xff\") = \"\xfe\"").expect("valid comparison");
         assert_eq!(binary.key, b"\xff"[..]);
         assert_eq!(error("bad"), "malformed comparison: bad");
         assert_eq!(

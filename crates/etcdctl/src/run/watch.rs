@@ -1,4 +1,4 @@
-//! `watch`: events on one key or range, or, interactively, on as many as lines ask for.
+//! `watch`: watches one key or range, or several in interactive mode.
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/watch_command.go`.
 
@@ -24,13 +24,13 @@ const BAD_COUNT: &str = "bad number of arguments";
 const CONFLICT: &str = "bad number of arguments (found conflicting environment key)";
 const NO_COMMAND: &str = "bad number of arguments (found separator --, but no commands)";
 
-/// Key and range end from the environment, empty if there are none.
+/// Empty if unset.
 struct Environment {
     key: Vec<u8>,
     range_end: Vec<u8>,
 }
 
-/// What to watch, and the command to run for each event.
+/// A watch request and the command to run for each event.
 #[derive(Debug)]
 struct Wanted {
     request: WatchCreateRequest,
@@ -51,8 +51,8 @@ pub(super) async fn run(mut line: Line) -> Result<(), Failure> {
         return interactive(line, &environment).await;
     }
     let command = command_after_dashes(&input::arguments())?;
-    let own = line.arguments.len() - command.len().min(line.arguments.len());
-    let keys = keys(&line.arguments[..own], !command.is_empty(), &environment)
+    let key_count = line.arguments.len() - command.len().min(line.arguments.len());
+    let keys = keys(&line.arguments[..key_count], !command.is_empty(), &environment)
         .map_err(Failure::arguments)?;
     let settings = Settings::read(&mut line, true).await?;
     let client = settings.patient_client().await?.with_require_leader();
@@ -71,20 +71,19 @@ fn command_after_dashes(arguments: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, Failure> 
     }
 }
 
-/// Key and range end: from the line, or from the environment if the line has none.
 fn keys(
-    own: &[Vec<u8>],
+    arguments: &[Vec<u8>],
     has_command: bool,
     environment: &Environment,
 ) -> Result<Vec<Vec<u8>>, &'static str> {
     if environment.key.is_empty() {
-        return if own.is_empty() && !has_command {
+        return if arguments.is_empty() && !has_command {
             Err(BAD_COUNT)
         } else {
-            Ok(own.to_vec())
+            Ok(arguments.to_vec())
         };
     }
-    if !own.is_empty() {
+    if !arguments.is_empty() {
         return Err(CONFLICT);
     }
     let both = [environment.key.clone(), environment.range_end.clone()];
@@ -110,8 +109,7 @@ fn request(line: &Line, keys: &[Vec<u8>]) -> Result<WatchCreateRequest, &'static
     })
 }
 
-/// Writes what a watcher sees until the server ends it. Each message on `progress` asks for a
-/// progress message.
+/// Each message on `progress` requests a progress notification.
 async fn follow(
     watcher: Result<Watcher, Error>,
     printer: &Printer,
@@ -123,14 +121,14 @@ async fn follow(
         Err(error) => return canceled(&error, printer),
     };
     loop {
-        let asked = async {
+        let progress_requested = async {
             match &mut progress {
                 Some(progress) => progress.recv().await,
                 None => None,
             }
         };
         tokio::select! {
-            Some(()) = asked => {
+            Some(()) = progress_requested => {
                 if let Err(error) = watcher.request_progress().await {
                     return canceled(&error, printer);
                 }
@@ -147,7 +145,7 @@ async fn follow(
 fn canceled(error: &Error, printer: &Printer) -> Result<(), Failure> {
     complain(&format!("watch was canceled ({error})"));
     let response = match error {
-        // Of a watch that never was only that is shown.
+        // If creation failed, only the `canceled` flag is printed.
         Error::WatchCanceled(response) if !response.created => WatchResponse::clone(response),
         _ => WatchResponse {
             canceled: true,
@@ -178,7 +176,6 @@ async fn show(
     Ok(())
 }
 
-/// Runs the user's command for one event.
 async fn run_for(event: &Event, revision: i64, command: &[Vec<u8>]) -> Result<(), Failure> {
     let kv = event.kv.clone().unwrap_or_default();
     let variables = vec![
@@ -203,7 +200,7 @@ async fn run_for(event: &Event, revision: i64, command: &[Vec<u8>]) -> Result<()
     Err(Failure::silent(ERROR))
 }
 
-/// Reads lines and starts a watch for each, until the input ends, which is an error.
+/// Starts a watch for each line on stdin. EOF is an error.
 async fn interactive(mut line: Line, environment: &Environment) -> Result<(), Failure> {
     let settings = Settings::read(&mut line, true).await?;
     let client = settings.patient_client().await?.with_require_leader();
@@ -236,33 +233,32 @@ async fn interactive(mut line: Line, environment: &Environment) -> Result<(), Fa
                 let Some(wanted) = wanted(&shown, &words[1..], environment)? else {
                     continue;
                 };
-                let (ask, asked) = unbounded_channel();
-                watches.push(ask);
-                start(&client, wanted, Arc::clone(&printer), asked, failed.clone()).await;
+                let (progress_sender, progress_receiver) = unbounded_channel();
+                watches.push(progress_sender);
+                start(&client, wanted, Arc::clone(&printer), progress_receiver, failed.clone()).await;
             }
             Some(_) => complain(&format!("Invalid command {shown} (only support watch)")),
         }
     }
 }
 
-/// Registers a watch and leaves it to a task of its own.
 async fn start(
     client: &Client,
-    wanted: Wanted,
+    spec: Wanted,
     printer: Arc<Printer>,
-    asked: UnboundedReceiver<()>,
-    failed: UnboundedSender<Failure>,
+    progress: UnboundedReceiver<()>,
+    failures: UnboundedSender<Failure>,
 ) {
-    let watcher = client.watch(wanted.request).await;
+    let watcher = client.watch(spec.request).await;
     tokio::spawn(async move {
-        if let Err(failure) = follow(watcher, &printer, &wanted.command, Some(asked)).await {
-            // The session is over anyway when nobody listens.
-            let _ = failed.send(failure);
+        if let Err(failure) = follow(watcher, &printer, &spec.command, Some(progress)).await {
+            // If the receiver is gone, the session has already ended.
+            let _ = failures.send(failure);
         }
     });
 }
 
-/// What a line of an interactive session asks for; none after a mistake that is not the end.
+/// Returns `None` after printing a non-fatal error.
 fn wanted(
     text: &str,
     words: &[Vec<u8>],
@@ -277,8 +273,8 @@ fn wanted(
     let table =
         table.ok_or_else(|| Failure::new(BAD_ARGS, "watch is not in the table of commands"))?;
     let line = Line::parse_alone(table, words).map_err(Failure::arguments)?;
-    let own = line.arguments.len() - command.len().min(line.arguments.len());
-    let keys = keys(&line.arguments[..own], !command.is_empty(), environment)
+    let key_count = line.arguments.len() - command.len().min(line.arguments.len());
+    let keys = keys(&line.arguments[..key_count], !command.is_empty(), environment)
         .map_err(Failure::arguments)?;
     match request(&line, &keys) {
         Ok(request) => Ok(Some(Wanted { request, command })),
@@ -289,7 +285,7 @@ fn wanted(
     }
 }
 
-/// Lines of standard input, read by a thread of their own; ends with the input.
+/// The channel closes at EOF.
 fn lines_of_input() -> UnboundedReceiver<Result<Vec<u8>, String>> {
     let (sender, receiver) = unbounded_channel();
     std::thread::spawn(move || {

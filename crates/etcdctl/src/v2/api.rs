@@ -120,7 +120,7 @@ impl Api {
                         .await
                         .unwrap_or_else(|late| Err(late.into()))
                     {
-                        Ok(answer) => return Ok(answer),
+                        Ok(response) => return Ok(response),
                         Err(cause) if method == "GET" => cause,
                         Err(cause) => return Err(error(SERVER_ERROR, cause)),
                     }
@@ -140,14 +140,14 @@ impl Api {
         body: Option<Value>,
     ) -> Result<Value, Failure> {
         let body = body.map(|body| body.to_string()).unwrap_or_default();
-        let answer = self
+        let response = self
             .send(&self.endpoints, method, path, &body)
             .await
             .map_err(|it| failure(it.text))?;
-        if answer.status < 300 {
-            Ok(answer.body)
+        if response.status < 300 {
+            Ok(response.body)
         } else {
-            Err(failure(answer.message()))
+            Err(failure(response.message()))
         }
     }
 
@@ -232,7 +232,7 @@ impl Answer {
                 self.body["index"]
             ),
             None if message.is_empty() => format!(
-                "unexpected status code {}; does the server run with --enable-v2?",
+                "unexpected status code {}; is the server running with --enable-v2?",
                 self.status
             ),
             None => message.to_owned(),

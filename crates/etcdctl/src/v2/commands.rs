@@ -41,22 +41,22 @@ const fn command(
 const GLOBAL: &[Flag] = &[
     Flag::switch("debug", "Print each request's URL"),
     Flag::switch("no-sync", "Use only the given endpoints"),
-    Flag::text("output", "simple", "simple, extended or json").short('o'),
+    Flag::text("output", "simple", "Output format: simple, extended or json").short('o'),
     Flag::text("endpoints", "", "Comma-separated client URLs"),
     Flag::text("endpoint", "", "Same as --endpoints"),
     Flag::text("peers", "", "Same as --endpoints").short('C'),
     Flag::text("ca-file", "", "CA bundle to verify servers"),
     Flag::text("cert-file", "", "Client certificate"),
-    Flag::text("key-file", "", "Key of the client certificate"),
+    Flag::text("key-file", "", "Client private key"),
     Flag::text("username", "", "user[:password]")
         .short('u')
         .secret(),
-    Flag::new("timeout", Kind::Duration, "2s", "Time to connect"),
+    Flag::new("timeout", Kind::Duration, "2s", "Connection timeout"),
     Flag::new(
         "total-timeout",
         Kind::Duration,
         "5s",
-        "Time for a request, except watches",
+        "Request timeout (not applied to watches)",
     ),
 ];
 
@@ -77,17 +77,17 @@ const COMMANDS: &[Command<()>] = &[
     command(
         "auth",
         "auth",
-        "Turn authentication on or off",
+        "Enable or disable authentication",
         &[],
         &[
-            command("disable", "disable", "Turn it off", &[], &[]),
-            command("enable", "enable", "Turn it on", &[], &[]),
+            command("disable", "disable", "Disable authentication", &[], &[]),
+            command("enable", "enable", "Enable authentication", &[], &[]),
         ],
     ),
     command(
         "cluster-health",
         "cluster-health",
-        "Check every member",
+        "Check the health of all members",
         &[FOREVER],
         &[],
     ),
@@ -146,9 +146,9 @@ const COMMANDS: &[Command<()>] = &[
         "Remove a key",
         &[
             RECURSIVE,
-            Flag::switch("dir", "Allow an empty directory"),
-            Flag::bytes("with-value", "", "Expected value"),
-            Flag::int("with-index", "0", "Expected index"),
+            Flag::switch("dir", "Also remove the key if it is an empty directory"),
+            Flag::bytes("with-value", "", "Remove only if the key has this value"),
+            Flag::int("with-index", "0", "Remove only if the key has this modified index"),
         ],
         &[],
     ),
@@ -191,8 +191,8 @@ const COMMANDS: &[Command<()>] = &[
         "Set a key",
         &[
             TTL,
-            Flag::bytes("swap-with-value", "", "Expected value"),
-            Flag::int("swap-with-index", "0", "Expected index"),
+            Flag::bytes("swap-with-value", "", "Set only if the key has this value"),
+            Flag::int("swap-with-index", "0", "Set only if the key has this modified index"),
         ],
         &[],
     ),

@@ -48,14 +48,14 @@ pub(super) async fn run(api: &Api, verb: &str, line: &Line) -> Result<(), Failur
     } else {
         String::new()
     };
-    let answer = request(api, line, method, query, &body).await?;
-    let node = &answer.body["node"];
+    let response = request(api, line, method, query, &body).await?;
+    let node = &response.body["node"];
     match (verb, node["dir"] == true, line.text("output") == "simple") {
         ("get", true, _) => return Err(failure(format!("{}: is a directory", text(&node["key"])))),
         ("ls", false, true) => say(text(&node["key"])),
         ("ls", true, true) => list(node, line.flag("p")),
         (_, true, true) | ("updatedir", _, true) => {}
-        _ => print(&answer, line),
+        _ => print(&response, line),
     }
     Ok(())
 }
@@ -104,11 +104,11 @@ async fn request(
         };
         path += &format!("&{parameter}={value}");
     }
-    let answer = api.send(&api.endpoints, method, &path, body).await?;
-    if answer.status < 300 {
-        Ok(answer)
+    let response = api.send(&api.endpoints, method, &path, body).await?;
+    if response.status < 300 {
+        Ok(response)
     } else {
-        Err(error(SERVER_ERROR, answer.message()))
+        Err(error(SERVER_ERROR, response.message()))
     }
 }
 
@@ -121,9 +121,9 @@ async fn watch(api: &Api, line: &Line, executes: bool) -> Result<(), Failure> {
     let mut after = u64::try_from(line.int("after-index")).unwrap_or(0);
     loop {
         let next = if after == 0 { 0 } else { after + 1 };
-        let answer = request(api, line, "GET", &format!("wait=true&waitIndex={next}"), "").await?;
-        let (node, action) = (&answer.body["node"], text(&answer.body["action"]));
-        // An empty answer means that the server ended the wait.
+        let response = request(api, line, "GET", &format!("wait=true&waitIndex={next}"), "").await?;
+        let (node, action) = (&response.body["node"], text(&response.body["action"]));
+        // An empty response means that the server ended the long poll.
         let Some(index) = node["modifiedIndex"].as_u64() else {
             continue;
         };
@@ -146,7 +146,7 @@ async fn watch(api: &Api, line: &Line, executes: bool) -> Result<(), Failure> {
                 if line.flag("recursive") {
                     say(format!("[{action}] {key}"));
                 }
-                print(&answer, line);
+                print(&response, line);
                 if !line.flag("forever") {
                     return Ok(());
                 }
@@ -167,8 +167,8 @@ fn list(directory: &Value, marks_directories: bool) {
     }
 }
 
-fn print(answer: &Answer, line: &Line) {
-    let [action, node, previous] = ["action", "node", "prevNode"].map(|name| &answer.body[name]);
+fn print(response: &Answer, line: &Line) {
+    let [action, node, previous] = ["action", "node", "prevNode"].map(|name| &response.body[name]);
     let previous_value = format!("PrevNode.Value: {}", text(&previous["value"]));
     match line.text("output").as_str() {
         "simple" if action == "delete" => say(previous_value),
@@ -186,7 +186,7 @@ fn print(answer: &Answer, line: &Line) {
             say(format!(
                 "TTL: {}\nIndex: {}",
                 number(node, "ttl"),
-                answer.index
+                response.index
             ));
             if action != "delete" {
                 say(format!("\n{}", text(&node["value"])));

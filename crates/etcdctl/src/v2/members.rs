@@ -106,13 +106,13 @@ pub(super) async fn health(api: &Api, line: &Line) -> Result<(), Failure> {
     }
 }
 
-/// Prints the member's health and returns whether it is good.
+/// Returns whether the member is healthy.
 async fn report(api: &Api, member: &Value) -> bool {
     let (id, urls) = (text(&member["id"]), texts(&member["clientURLs"]));
     for &url in &urls {
         match api.send(&[url.to_owned()], "GET", "/health", "").await {
-            Ok(answer) => {
-                let is_healthy = answer.body["health"] == "true";
+            Ok(response) => {
+                let is_healthy = response.body["health"] == "true";
                 let word = if is_healthy { "healthy" } else { "unhealthy" };
                 say(format!(
                     "member {id} is {word}: got {word} result from {url}"

@@ -53,12 +53,12 @@ pub(super) async fn run(api: &Api, kind: &str, verb: &str, line: &Line) -> Resul
         "remove" => "DELETE",
         _ => "PUT",
     };
-    let answer = api
+    let response = api
         .manage(method, &path, (method == "PUT").then_some(body))
         .await?;
     say(match verb {
         "get" if kind == "user" => {
-            let roles: Vec<_> = items(&answer["roles"])
+            let roles: Vec<_> = items(&response["roles"])
                 .map(|role| text(&role["role"]))
                 .collect();
             // etcdctl 3.4 puts extra spaces before the roles.
@@ -67,7 +67,7 @@ pub(super) async fn run(api: &Api, kind: &str, verb: &str, line: &Line) -> Resul
         }
         "get" => {
             let paths = |access: &str| {
-                texts(&answer["permissions"]["kv"][access])
+                texts(&response["permissions"]["kv"][access])
                     .into_iter()
                     .flat_map(|path| ["\n\t", path])
                     .collect::<String>()

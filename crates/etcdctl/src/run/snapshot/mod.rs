@@ -1,4 +1,4 @@
-//! `snapshot save`: a member's store as a file, whole or not at all, or as a stream of bytes.
+//! `snapshot save`: downloads a snapshot, atomically to a file or directly to a stream.
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/snapshot_command.go`; `client/v3/snapshot`.
 
@@ -18,9 +18,9 @@ use super::session::Stop;
 use super::settings;
 use crate::failure;
 
-/// Bytes of the checksum behind the database.
+/// Size of the trailing checksum.
 const CHECKSUM_BYTES: usize = 32;
-/// Databases are a multiple of this long, so that the checksum shows in the length.
+/// Database sizes are multiples of this, so the length shows whether a checksum is appended.
 const SECTOR_BYTES: u64 = 512;
 
 pub(super) async fn save(mut line: Line) -> Result<(), Failure> {
@@ -29,7 +29,7 @@ pub(super) async fn save(mut line: Line) -> Result<(), Failure> {
         return Err(Failure::arguments(text));
     };
     let name = name.clone();
-    let is_limited = line.is_given("command-timeout");
+    let has_timeout = line.is_given("command-timeout");
     let settings = settings(&mut line).await?;
     let [endpoint] = settings.endpoints() else {
         let endpoints = settings.endpoints().join(" ");
@@ -44,7 +44,7 @@ pub(super) async fn save(mut line: Line) -> Result<(), Failure> {
     let limit = settings.command_timeout();
     let saved = tokio::select! {
         saved = saving => saved,
-        () = tokio::time::sleep(limit), if is_limited => {
+        () = tokio::time::sleep(limit), if has_timeout => {
             Err(interrupted("could not write snapshot: context deadline exceeded"))
         }
         () = stop.wait() => Err(interrupted("interrupted; no snapshot was saved")),
@@ -66,7 +66,7 @@ fn interrupted(text: impl Into<String>) -> Failure {
     Failure::new(INTERRUPTED, text)
 }
 
-/// A line of log, where no person watches and no snapshot goes.
+/// Logs to stderr, unless that is a terminal or the snapshot's destination.
 fn tell(target: &Target, message: &str, fields: &[(&str, &str)]) {
     let stderr = io::stderr();
     if !stderr.is_terminal() && !target.is_behind(stderr) {
@@ -74,7 +74,7 @@ fn tell(target: &Target, message: &str, fields: &[(&str, &str)]) {
     }
 }
 
-/// Fetches all of it. Returns the version of the format.
+/// Returns the storage version.
 async fn save_to(client: &Client, endpoint: &str, target: &Target) -> Result<String, Failure> {
     if target.waits_for_reader() {
         let path = target.shown();
@@ -92,13 +92,13 @@ async fn save_to(client: &Client, endpoint: &str, target: &Target) -> Result<Str
     let started = Instant::now();
     let snapshot = client.snapshot().await;
     let mut snapshot = snapshot.map_err(|error| failure::call(INTERRUPTED, &error))?;
-    let of_client = [("logger", "client")];
-    tell(target, "opened snapshot stream; downloading", &of_client);
+    let client_logger = [("logger", "client")];
+    tell(target, "opened snapshot stream; downloading", &client_logger);
     tell(target, "fetching snapshot", &[("endpoint", endpoint)]);
     let version = snapshot.version().to_owned();
     let has_bar = !target.is_behind(io::stderr());
     let bytes = fetch(&mut snapshot, &mut output, has_bar).await?;
-    tell(target, "completed snapshot read; closing", &of_client);
+    tell(target, "completed snapshot read; closing", &client_logger);
     output.finish().await?;
     let took = go::duration(started.elapsed());
     let size = go::bytes_short(bytes);
@@ -113,14 +113,14 @@ async fn save_to(client: &Client, endpoint: &str, target: &Target) -> Result<Str
     Ok(version)
 }
 
-/// Writes what comes and checks it against the checksum at its end. Returns its length.
+/// Returns the snapshot's size in bytes.
 async fn fetch(
     snapshot: &mut Snapshot,
     output: &mut Output,
     has_bar: bool,
 ) -> Result<u64, Failure> {
     let mut bar = has_bar.then(|| Progress::new(Unit::Bytes, snapshot.remaining_bytes()));
-    let mut check = Check::default();
+    let mut verifier = Check::default();
     loop {
         let next = snapshot.next().await;
         let bytes = match next {
@@ -129,20 +129,20 @@ async fn fetch(
             Err(error) => return Err(interrupted(format!("could not write snapshot: {error}"))),
         };
         output.write(&bytes).await?;
-        check.add(&bytes);
+        verifier.add(&bytes);
         if let Some(bar) = &mut bar {
-            bar.set(check.length);
+            bar.set(verifier.length);
         }
     }
     drop(bar);
-    check.finish().map_err(interrupted)
+    verifier.finish().map_err(interrupted)
 }
 
-/// The checksum of all bytes but the last, which are the expected one.
+/// Verifies a stream against the SHA-256 in its last 32 bytes.
 #[derive(Default)]
 struct Check {
     hash: Sha256,
-    /// The newest bytes, which may be the checksum.
+    /// The most recent bytes, held back because they may be the checksum.
     tail: Vec<u8>,
     length: u64,
 }
@@ -151,9 +151,9 @@ impl Check {
     fn add(&mut self, bytes: &[u8]) {
         self.length += bytes.len() as u64;
         self.tail.extend_from_slice(bytes);
-        let surely_data = self.tail.len().saturating_sub(CHECKSUM_BYTES);
-        self.hash.update(&self.tail[..surely_data]);
-        self.tail.drain(..surely_data);
+        let data_bytes = self.tail.len().saturating_sub(CHECKSUM_BYTES);
+        self.hash.update(&self.tail[..data_bytes]);
+        self.tail.drain(..data_bytes);
     }
 
     fn finish(self) -> Result<u64, String> {
@@ -163,7 +163,7 @@ impl Check {
         }
         if self.hash.finalize().as_slice() != self.tail {
             return Err(
-                "the snapshot does not have the sha256 checksum that came with it".to_owned(),
+                "snapshot sha256 checksum mismatch".to_owned(),
             );
         }
         Ok(length)
@@ -196,6 +196,6 @@ mod tests {
         assert!(check(&[]).is_err());
         let mut wrong = data;
         wrong[500] = 8;
-        assert!(check(&[&wrong, &sum]).is_err_and(|text| text.contains("does not have")));
+        assert!(check(&[&wrong, &sum]).is_err_and(|text| text.contains("checksum mismatch")));
     }
 }

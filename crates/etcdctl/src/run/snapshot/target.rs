@@ -1,9 +1,8 @@
-//! Where a snapshot goes.
+//! The destination of a snapshot.
 //!
-//! An ordinary file appears whole or not at all: everything goes to `NAME.part` first, which gets the
-//! name at the end. Links are followed before, so that they stay and the file behind them changes.
-//! Nothing may take the place of a pipe, a device, or a file that the caller has opened and names as
-//! `/dev/stdout` or `/dev/fd/3`: these get the bytes as they come.
+//! Regular files are written to `NAME.part` and then renamed. Symlinks are resolved first, so the rename
+//! replaces the file and not the link. Pipes, devices and inherited descriptors (`/dev/stdout`, `/dev/fd/3`)
+//! must not be replaced and are written directly.
 
 use std::fs::{self, Metadata, OpenOptions};
 use std::io::{self, ErrorKind};
@@ -17,59 +16,57 @@ use tokio::io::AsyncWriteExt as _;
 
 use super::interrupted;
 
-/// Only the owner may read it: all keys are in it.
+/// Owner only, because a snapshot contains all keys.
 const MODE: u32 = 0o600;
-/// As many links as Linux follows.
+/// Linux's symlink limit.
 const LINKS_MAX: usize = 40;
 
-/// A name, and what it stands for.
 #[derive(Debug)]
 pub(super) enum Target {
-    /// An ordinary file under its own name, or none yet.
+    /// A regular file, which may not exist yet.
     File(PathBuf),
-    /// Something that is written to and never replaced.
+    /// A pipe, device or inherited descriptor.
     Stream(PathBuf, Metadata),
 }
 
 impl Target {
-    /// Follows links, also one to a file that does not exist yet.
+    /// Follows symlinks, including dangling ones.
     ///
     /// # Errors
-    /// A directory, and links that lead nowhere.
+    /// The path is a directory or cannot be resolved.
     pub(super) fn find(name: &Path) -> Result<Self, Failure> {
         let failed = |error: &io::Error| cannot_open(name, error);
         let mut path = name.to_owned();
         for _ in 0..LINKS_MAX {
-            let Ok(found) = fs::symlink_metadata(&path) else {
-                // If it is no missing file but a wrong path, creating the file will tell.
+            let Ok(metadata) = fs::symlink_metadata(&path) else {
+                // If the path is invalid rather than missing, creating the file reports it.
                 return Ok(Self::File(path));
             };
-            if found.is_symlink() && !is_descriptor(&path) {
+            if metadata.is_symlink() && !is_descriptor(&path) {
                 let link = fs::read_link(&path).map_err(|error| failed(&error))?;
                 path = path.parent().unwrap_or(Path::new("/")).join(link);
                 continue;
             }
-            if found.is_file() {
+            if metadata.is_file() {
                 return Ok(Self::File(path));
             }
-            let found = fs::metadata(&path).map_err(|error| failed(&error))?;
-            if found.is_dir() {
+            let metadata = fs::metadata(&path).map_err(|error| failed(&error))?;
+            if metadata.is_dir() {
                 return Err(failed(&ErrorKind::IsADirectory.into()));
             }
-            return Ok(Self::Stream(path, found));
+            return Ok(Self::Stream(path, metadata));
         }
         Err(failed(&io::Error::from_raw_os_error(
             rustix::io::Errno::LOOP.raw_os_error(),
         )))
     }
 
-    /// Its name in messages.
     pub(super) fn shown(&self) -> String {
         let (Self::File(path) | Self::Stream(path, _)) = self;
         input::shown_path(path)
     }
 
-    /// Whether it cannot be opened before somebody reads it.
+    /// Whether opening blocks until the FIFO has a reader.
     pub(super) fn waits_for_reader(&self) -> bool {
         let Self::Stream(_, target) = self else {
             return false;
@@ -77,7 +74,7 @@ impl Target {
         target.file_type().is_fifo() && !self.is_behind(io::stdout())
     }
 
-    /// Whether what is written there, and what is written to this descriptor, gets mixed up.
+    /// Whether writes to `descriptor` would be interleaved with the snapshot.
     pub(super) fn is_behind(&self, descriptor: impl AsFd) -> bool {
         let Self::Stream(_, target) = self else {
             return false;
@@ -86,7 +83,7 @@ impl Target {
         other.is_ok_and(|other| (other.st_dev, other.st_ino) == (target.dev(), target.ino()))
     }
 
-    /// Opens it, which for a pipe waits for its reader.
+    /// Opening a FIFO blocks until it has a reader.
     ///
     /// # Errors
     /// It cannot be opened or created.
@@ -104,7 +101,7 @@ impl Target {
                     Some(target.clone()),
                 )
             }
-            // The descriptor itself, so that what follows is written behind the snapshot.
+            // Duplicate the descriptor to share its offset, so that later output follows the snapshot.
             Self::Stream(path, _) if is_stdout => {
                 let own = io::stdout().as_fd().try_clone_to_owned();
                 let file = own.map(|own| File::from_std(own.into()));
@@ -127,7 +124,7 @@ impl Target {
     }
 }
 
-/// Whether the path names an open file of a process, which looks like a link and is none.
+/// Entries in `/proc/*/fd` look like symlinks but must not be resolved.
 fn is_descriptor(path: &Path) -> bool {
     let folder = path.parent().and_then(|folder| folder.canonicalize().ok());
     folder.is_some_and(|folder| folder.starts_with("/proc") && folder.ends_with("fd"))
@@ -138,18 +135,17 @@ fn cannot_open(path: &Path, error: &io::Error) -> Failure {
     interrupted(format!("could not open {path} (open {path}: {error})"))
 }
 
-/// What a snapshot is written to. An unfinished file is removed.
+/// An open destination. Dropping it removes an unfinished file.
 pub(super) struct Output {
     file: File,
-    /// What is open; an ordinary file has its first name.
+    /// The open path: `NAME.part` for regular files.
     path: PathBuf,
-    /// The name that an ordinary file gets at the end.
+    /// The final name of a regular file.
     target: Option<PathBuf>,
     is_stdout: bool,
 }
 
 impl Output {
-    /// The first name of an ordinary file.
     pub(super) fn part(&self) -> Option<&Path> {
         self.target.is_some().then_some(&self.path)
     }
@@ -159,12 +155,11 @@ impl Output {
         written.map_err(|error| self.write_failed(&error))
     }
 
-    /// Makes sure that the disk has an ordinary file, and gives it its name.
     pub(super) async fn finish(mut self) -> Result<(), Failure> {
         let flushed = self.file.flush().await;
         flushed.map_err(|error| self.write_failed(&error))?;
         let synced = match self.file.sync_all().await {
-            // Pipes and terminals keep nothing.
+            // Pipes and terminals do not support fsync.
             Err(error) if self.target.is_none() && error.kind() == ErrorKind::InvalidInput => {
                 Ok(())
             }
@@ -177,7 +172,7 @@ impl Output {
         let renamed = fs::rename(&self.path, &target).and_then(|()| sync_folder(&target));
         renamed.map_err(|error| {
             let (path, error) = (input::shown_path(&self.path), go::os_error(&error));
-            // Only what has its name stays.
+            // Let `drop` remove the temporary file.
             self.target = Some(target.clone());
             let target = input::shown_path(&target);
             interrupted(format!(
@@ -199,7 +194,7 @@ impl Output {
     }
 }
 
-/// The name lasts when the folder has reached the disk.
+/// Makes a rename durable.
 fn sync_folder(target: &Path) -> io::Result<()> {
     let folder = target
         .parent()
@@ -210,7 +205,7 @@ fn sync_folder(target: &Path) -> io::Result<()> {
 impl Drop for Output {
     fn drop(&mut self) {
         if self.target.is_some() {
-            // What is left is a file whose name says that it is not whole.
+            // If this fails, the `.part` suffix still marks the file as incomplete.
             let _ = fs::remove_file(&self.path);
         }
     }
