@@ -1,12 +1,11 @@
 //! The table of commands and flags: names, help texts, defaults.
 //!
-//! Help and parsing are read from here and nowhere else.
+//! Help and parsing are derived from this table.
 //!
 //! Source: v3.7.1 `etcdutl/ctl.go`, `etcdutl/etcdutl`.
 
 use kvorum_cli::{Command, Flag, Kind, Tool};
 
-/// What a command does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     Completion,
@@ -19,7 +18,6 @@ pub(crate) enum Action {
     Version,
 }
 
-/// The tool.
 pub(crate) static TOOL: Tool<Action> = Tool {
     root: Command {
         name: "etcdutl",
@@ -143,12 +141,12 @@ const MIGRATE: &[Flag] = &[
     Flag::text(
         "to-etcd",
         "",
-        "Kvorum only: turn a data dir of Kvorum into one of the official server of this version (3.4 to 3.7).",
+        "Kvorum only: convert a Kvorum data dir to the format of this official etcd version (3.4 to 3.7).",
     ),
     Flag::bytes(
         "wal-dir",
         "",
-        "Kvorum only, with --to-etcd: where the log lies, if not in the data dir",
+        "Kvorum only, with --to-etcd: path to the WAL directory, if it is outside the data dir",
     ),
 ];
 

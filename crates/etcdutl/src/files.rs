@@ -1,4 +1,4 @@
-//! Opens what a command is given.
+//! Opens and replaces database files, and formats file errors.
 
 use std::fmt::Display;
 use std::fs::{File, OpenOptions, TryLockError};
@@ -10,15 +10,13 @@ use kvorum_cli::{Failure, Line, go, input};
 use kvorum_storage::bolt::{Patch, ReadError, Reader, rewrite};
 use kvorum_storage::vfs::{FILE_MODE, FileOutput, OpenMode, OsFile, OsVfs, Vfs as _};
 
-/// How often a file that another process holds is tried again.
 const LOCK_RETRY: Duration = Duration::from_millis(50);
 
-/// The database of an official server in a data directory.
 pub(crate) fn database_of(data_directory: &Path) -> PathBuf {
     data_directory.join("member").join("snap").join("db")
 }
 
-/// Fails as Go does when there is no such file.
+/// Fails with Go's error message if the file is missing.
 pub(crate) fn stat(path: &Path) -> Result<(), Failure> {
     match std::fs::metadata(path) {
         Ok(_) => Ok(()),
@@ -26,7 +24,7 @@ pub(crate) fn stat(path: &Path) -> Result<(), Failure> {
     }
 }
 
-/// What Go says of a step on the disk that failed.
+/// Formats the error like Go's `PathError`.
 pub(crate) fn disk(step: &str, path: &Path, error: &io::Error) -> Failure {
     Failure::error(format!(
         "{step} {}: {}",
@@ -35,15 +33,13 @@ pub(crate) fn disk(step: &str, path: &Path, error: &io::Error) -> Failure {
     ))
 }
 
-/// Opens a database to read it.
 pub(crate) fn open(path: &Path) -> Result<Reader<OsFile>, Failure> {
     let file = OsVfs::default().open(path, OpenMode::Read);
     let file = file.map_err(|error| disk("open", path, &error))?;
     read(path, file)
 }
 
-/// Opens the database of a data directory that no server may use meanwhile: it is locked, as servers
-/// lock it, for as long as the second value lives.
+/// Takes the same lock as a server, so that none can use the database until the returned `File` is dropped.
 pub(crate) fn open_locked(path: &Path, line: &Line) -> Result<(Reader<OsFile>, File), Failure> {
     let lock = OpenOptions::new().read(true).write(true).open(path);
     let lock = lock.map_err(|error| disk("open", path, &error))?;
@@ -68,17 +64,14 @@ fn read(path: &Path, file: OsFile) -> Result<Reader<OsFile>, Failure> {
     })
 }
 
-/// What is wrong with a file.
 pub(crate) fn in_file(path: &Path, error: &dyn Display) -> Failure {
     Failure::error(format!("{}: {error}", input::shown_path(path)))
 }
 
-/// Whether a data directory holds our state.
 pub(crate) fn is_ours(data_directory: &Path) -> bool {
     data_directory.join("member").join("state").exists()
 }
 
-/// Length of a file, in bytes.
 pub(crate) fn length(path: &Path) -> Result<u64, Failure> {
     match std::fs::metadata(path) {
         Ok(metadata) => Ok(metadata.len()),
@@ -86,8 +79,7 @@ pub(crate) fn length(path: &Path) -> Result<u64, Failure> {
     }
 }
 
-/// Puts a changed copy of a database in its place, which may be behind a link. A crash leaves the old or
-/// the new.
+/// Atomically replaces a database with a patched copy. Follows symlinks.
 pub(crate) fn replace(path: &Path, file: &Reader<OsFile>, patch: &Patch) -> Result<(), Failure> {
     let real = path.canonicalize();
     let path = &real.map_err(|error| disk("open", path, &error))?;
@@ -104,7 +96,7 @@ pub(crate) fn replace(path: &Path, file: &Reader<OsFile>, patch: &Patch) -> Resu
                 .map_err(|error| disk("rename", &unfinished, &error))
         })
         .inspect_err(|_| {
-            // On a full disk it would keep the server from starting. The first error is the one to tell.
+            // On a full disk the leftover would keep the server from starting. Report the original error.
             let _ = vfs.remove(&unfinished);
         })
 }
@@ -123,7 +115,6 @@ fn write_copy(
     Ok(())
 }
 
-/// An error with everything that led to it.
 pub(crate) fn chain(error: &dyn std::error::Error) -> Failure {
     let mut text = error.to_string();
     let mut source = error.source();

@@ -1,11 +1,10 @@
-//! Lines on standard error about what is being done, in the console form of etcd's tools:
-//! time, level, place, message and fields, separated by tabs.
+//! Logs to stderr in the console format of etcd's tools: time, level, caller, message and fields, separated
+//! by tabs.
 
 use std::time::SystemTime;
 
 use kvorum_cli::{complain, go};
 
-/// A value of a field.
 pub(crate) enum Value<'a> {
     Text(&'a str),
     Texts(&'a [String]),
@@ -14,30 +13,27 @@ pub(crate) enum Value<'a> {
     Flag(bool),
 }
 
-/// Says what is being done.
-pub(crate) fn info(place: &str, message: &str, fields: &[(&str, Value<'_>)]) {
-    line("info", place, message, fields);
+pub(crate) fn info(caller: &str, message: &str, fields: &[(&str, Value<'_>)]) {
+    line("info", caller, message, fields);
 }
 
-/// Says what went wrong on the way to a failure.
-pub(crate) fn error(place: &str, message: &str, fields: &[(&str, Value<'_>)]) {
-    line("error", place, message, fields);
+pub(crate) fn error(caller: &str, message: &str, fields: &[(&str, Value<'_>)]) {
+    line("error", caller, message, fields);
 }
 
-/// Says what the user should think about.
-pub(crate) fn warn(place: &str, message: &str, fields: &[(&str, Value<'_>)]) {
-    line("warn", place, message, fields);
+pub(crate) fn warn(caller: &str, message: &str, fields: &[(&str, Value<'_>)]) {
+    line("warn", caller, message, fields);
 }
 
-fn line(level: &str, place: &str, message: &str, fields: &[(&str, Value<'_>)]) {
+fn line(level: &str, caller: &str, message: &str, fields: &[(&str, Value<'_>)]) {
     let time = go::timestamp(SystemTime::now());
-    // Whole seconds: what stands between the dot and the zone is left out.
+    // Drop the fractional seconds.
     let seconds = time.split('.').next().unwrap_or_default();
     let fields: Vec<String> = fields
         .iter()
         .map(|(name, value)| format!("\"{name}\": {}", json(value)))
         .collect();
-    let mut text = format!("{seconds}Z\t{level}\tetcdutl/{place}\t{message}");
+    let mut text = format!("{seconds}Z\t{level}\tetcdutl/{caller}\t{message}");
     if !fields.is_empty() {
         text += &format!("\t{{{}}}", fields.join(", "));
     }

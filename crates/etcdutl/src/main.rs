@@ -1,15 +1,15 @@
-//! `etcdutl`: the tool for files of a member, as etcd 3.7.1 has it, and the way between the files of
-//! official servers and ours.
+//! `etcdutl`: offline administration, compatible with etcd 3.7.1. Also converts Kvorum data directories to
+//! etcd's format.
 //!
-//! It works without a server, on a database file (`snapshot save`, `member/snap/db`) or on the data
-//! directory of a member that does not run. What a user or a script sees is etcd's: commands, flags,
-//! help, output in every format, exit codes. The rooms, in reading order:
+//! It operates on a database file (from `snapshot save`, or `member/snap/db`) or on a stopped member's data
+//! directory. Commands, flags, help, output and exit codes match etcd.
 //!
-//! - [`commands`]: the table of commands and flags.
-//! - [`run`]: a function per command.
-//! - [`members`]: the list of members that a restore takes.
-//! - [`files`]: opens what a command is given; [`output`]: a row of results in each format.
-//! - [`log`]: lines on standard error about what is being done.
+//! - [`commands`]: definitions of all commands and flags.
+//! - [`run`]: one function per command.
+//! - [`members`]: parses the initial cluster for a restore.
+//! - [`files`]: database file access.
+//! - [`output`]: output formats.
+//! - [`log`]: progress logging.
 
 mod commands;
 mod files;
@@ -38,11 +38,11 @@ fn start(arguments: &[Vec<u8>]) -> Result<(), Failure> {
         print_text(&candidates);
         return Ok(());
     }
-    let found = line::find(&commands::TOOL, arguments)?;
-    let line = found.parse()?;
-    let Some(action) = found.command.action.filter(|_| !line.flag("help")) else {
-        print_text(&found.help());
+    let resolved = line::find(&commands::TOOL, arguments)?;
+    let line = resolved.parse()?;
+    let Some(action) = resolved.command.action.filter(|_| !line.flag("help")) else {
+        print_text(&resolved.help());
         return Ok(());
     };
-    run::run(action, &line, &found)
+    run::run(action, &line, &resolved)
 }

@@ -1,4 +1,4 @@
-//! The members of a new cluster, as `--initial-cluster` lists them.
+//! Parses and validates `--initial-cluster`.
 //!
 //! Source: v3.7.1 `client/pkg/types/urls.go` (`NewURLs`), `urlsmap.go` (`NewURLsMap`),
 //! `server/config/config.go` (`VerifyBootstrap`).
@@ -9,14 +9,13 @@ use std::net::ToSocketAddrs as _;
 use kvorum_proto::address::Url;
 use kvorum_proto::list;
 
-/// Names of members with their peer URLs, sorted.
 pub(crate) type Members = BTreeMap<String, Vec<String>>;
 
-/// Reads a list of URLs.
+/// Returns the URLs sorted.
 pub(crate) fn urls(text: &str) -> Result<Vec<String>, String> {
     let items = list::items(text);
     if items.is_empty() {
-        // The complaint of etcd about an empty text.
+        // Produces etcd's error for an empty URL.
         url(text)?;
     }
     let mut urls: Vec<String> = items.into_iter().map(url).collect::<Result<_, _>>()?;
@@ -36,7 +35,7 @@ pub(crate) fn parse(text: &str) -> Result<Members, String> {
     Ok(members)
 }
 
-/// Checks that the list has this member with the URLs that it advertises, and no URL twice.
+/// Checks that this member is listed with its advertised URLs and that no URL is duplicated.
 pub(crate) fn check(name: &str, members: &Members, own: &[String]) -> Result<(), String> {
     let listed = members.get(name).ok_or_else(|| not_listed(name))?;
     let same = |a: &[String], b: &[String]| {
@@ -86,8 +85,6 @@ pub(crate) fn check(name: &str, members: &Members, own: &[String]) -> Result<(),
     ))
 }
 
-/// Why two lists of URLs are not the same.
-///
 /// Source: v3.7.1 `client/pkg/netutil/netutil.go` (`urlsEqual`).
 fn difference(own: &[String], listed: &[String]) -> String {
     let quoted = |urls: &[String]| {
@@ -105,18 +102,16 @@ fn difference(own: &[String], listed: &[String]) -> String {
     format!("resolved urls: \"{own}\" != \"{listed}\"")
 }
 
-/// What is said when the own name is not in the list.
 pub(crate) fn not_listed(name: &str) -> String {
     format!("couldn't find local name \"{name}\" in the initial cluster configuration")
 }
 
-/// Reads the URL of a member; what is returned is as members write it.
 fn url(text: &str) -> Result<String, String> {
     let url = Url::parse_member(text).map_err(|error| error.to_string())?;
     Ok(url.to_string())
 }
 
-/// The addresses behind URLs; a URL that cannot be looked up stays text.
+/// Replaces host names with IP addresses. Unresolvable URLs are kept unchanged.
 fn resolved(urls: &[String]) -> BTreeSet<String> {
     let look_up = |url: &String| {
         let url = Url::parse(url).ok().filter(|url| !url.is_unix())?;
@@ -183,7 +178,7 @@ mod tests {
             one,
             Err("parse \"http://10.0.0. 2:1\": invalid character \" \" in host name"),
         );
-        // As scripts write it.
+        // Stray quotes and commas from scripts are tolerated.
         check(
             "\"a=HTTP://127.0.0.1:1/\",",
             "'http://127.0.0.1:1',",

@@ -1,4 +1,4 @@
-//! Results as text, in each format.
+//! Output formats.
 //!
 //! Source: v3.7.1 `etcdutl/etcdutl/printer*.go`.
 
@@ -7,7 +7,6 @@ use kvorum_cli::json::Object;
 use kvorum_cli::{Failure, Line, failure, go, print_text};
 use kvorum_mvcc::HashKv;
 
-/// How results are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
     Fields,
@@ -18,7 +17,6 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    /// The format that the line asks for.
     pub(crate) fn of(line: &Line) -> Result<Self, Failure> {
         Ok(match line.text("write-out").as_str() {
             "fields" => Self::Fields,
@@ -34,30 +32,27 @@ impl Format {
     }
 }
 
-/// What can be shown.
 pub(crate) struct Shown<'a> {
-    /// Column by column: the head of a table, the name of a field, the value there, the value in
-    /// rows.
+    /// Per column: table header, name and value for `fields`, and value for `simple` and `table`.
     pub(crate) columns: &'a [(&'a str, &'a str, String, String)],
     pub(crate) json: Object,
 }
 
-/// Writes a result.
-pub(crate) fn show(format: Format, shown: Shown<'_>) -> Result<(), Failure> {
+pub(crate) fn show(format: Format, output: Shown<'_>) -> Result<(), Failure> {
     let row = || -> Vec<String> {
-        let columns = shown.columns.iter();
+        let columns = output.columns.iter();
         columns.map(|(_, _, _, cell)| cell.clone()).collect()
     };
     let text = match format {
-        Format::Fields => shown
+        Format::Fields => output
             .columns
             .iter()
             .map(|(_, name, value, _)| format!("\"{name}\" : {value}\n"))
             .collect(),
-        Format::Json => format!("{}\n", shown.json.end()),
+        Format::Json => format!("{}\n", output.json.end()),
         Format::Simple => format!("{}\n", row().join(", ")),
         Format::Table => {
-            let head: Vec<&str> = shown.columns.iter().map(|(head, ..)| *head).collect();
+            let head: Vec<&str> = output.columns.iter().map(|(head, ..)| *head).collect();
             frame(&head, &[row()])
         }
         Format::Protobuf => {
@@ -84,7 +79,6 @@ pub(crate) struct Status {
     pub(crate) version: String,
 }
 
-/// Writes the result of `snapshot status`.
 pub(crate) fn status(format: Format, status: &Status) -> Result<(), Failure> {
     let column = |head, name, value: String| (head, name, value.clone(), value);
     let columns = [
@@ -114,7 +108,6 @@ pub(crate) fn status(format: Format, status: &Status) -> Result<(), Failure> {
     show(format, Shown { columns, json })
 }
 
-/// `hashkv`.
 pub(crate) fn hash(format: Format, hash: &HashKv) -> Result<(), Failure> {
     let column = |head, name, value: String| (head, name, value.clone(), value);
     let columns = [

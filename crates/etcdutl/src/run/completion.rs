@@ -1,4 +1,4 @@
-//! `completion`: scripts for shells, which ask the tool itself.
+//! `completion`: prints a shell completion script.
 
 use kvorum_cli::line::Found;
 use kvorum_cli::{Failure, completion, input, print_text};

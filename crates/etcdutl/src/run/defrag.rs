@@ -1,6 +1,6 @@
-//! `defrag`: the database of an official server without its free pages.
+//! `defrag`: rewrites an etcd database without its free pages.
 //!
-//! Ours has none: what a compaction makes superfluous leaves the files by itself.
+//! Kvorum data directories need no defragmentation, because compaction reclaims space automatically.
 
 use std::path::Path;
 use std::time::Instant;
@@ -30,7 +30,7 @@ fn defragment(directory: &Path, line: &Line) -> Result<(), Failure> {
     if !database.exists() && files::is_ours(directory) {
         let shown = directory.display().to_string();
         let path = || [("path", Value::Text(&shown))];
-        let message = "nothing to defragment: compaction gives space back by itself here";
+        let message = "nothing to defragment: Kvorum reclaims space automatically after compaction";
         log::info(PLACE, message, &path());
         log::info(PLACE, FINISHED, &path());
         return Ok(());

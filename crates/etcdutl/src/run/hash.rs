@@ -1,4 +1,4 @@
-//! `hashkv`: the hash of the history in a file, as a server that opens it would answer.
+//! `hashkv`: computes the hash that a server would report for a database file.
 //!
 //! Source: v3.7.1 `etcdutl/etcdutl/hashkv_command.go`, `server/storage/mvcc/hash.go`.
 
@@ -29,21 +29,21 @@ pub(super) fn run(path: &Path, line: &Line) -> Result<(), Failure> {
     );
     let revision = match line.int("rev") {
         0 => current,
-        asked if asked > 0 && asked < compacted => {
+        requested if requested > 0 && requested < compacted => {
             let text = "mvcc: required revision has been compacted";
             return Err(Failure::error(text));
         }
-        asked if asked > current => {
+        requested if requested > current => {
             let text = "mvcc: required revision is a future revision";
             return Err(Failure::error(text));
         }
-        asked => asked,
+        requested => requested,
     };
     let hash = hash_at(&file, revision, compacted).map_err(failed)?;
     output::hash(format, &hash)
 }
 
-/// For each key its last change up to a revision, and whether that was a delete.
+/// Maps each key to the revision of its last change, and whether that was a delete.
 type Newest = BTreeMap<Bytes, (Revision, bool)>;
 
 fn newest<S: Source>(file: &Reader<S>, revision: i64) -> Result<Newest, ImportError> {
@@ -58,18 +58,18 @@ fn newest<S: Source>(file: &Reader<S>, revision: i64) -> Result<Newest, ImportEr
     Ok(newest)
 }
 
-/// The rules are those of `kvorum_mvcc`, for a history that streams by.
+/// A streaming version of the hash in `kvorum_mvcc`.
 fn hash_at<S: Source>(
     file: &Reader<S>,
     revision: i64,
     compacted: i64,
 ) -> Result<HashKv, ImportError> {
     let newest = newest(file, revision)?;
-    let sees = |change: &Change| {
+    let is_visible = |change: &Change| {
         let last = newest.get(&change.pair.key);
         last == Some(&(change.revision, false))
     };
-    let sees_any = newest.values().any(|(_, is_tombstone)| !is_tombstone);
+    let has_live_keys = newest.values().any(|(_, is_tombstone)| !is_tombstone);
     let mut hash = crc32c::crc32c(schema::KEY);
     let mut changes = Changes::new(file)?;
     while let Some(change) = changes.next()? {
@@ -77,8 +77,8 @@ fn hash_at<S: Source>(
         if main > revision {
             break;
         }
-        let is_gone = main <= compacted && sees_any && !sees(&change);
-        if is_gone || (main == compacted && change.is_tombstone) {
+        let is_compacted = main <= compacted && has_live_keys && !is_visible(&change);
+        if is_compacted || (main == compacted && change.is_tombstone) {
             continue;
         }
         let key = RevisionKey {

@@ -1,7 +1,7 @@
-//! `migrate --target-version`: the storage version of an official directory, changed offline.
+//! `migrate --target-version`: changes the storage version of an etcd data directory offline.
 //!
-//! Between 3.5 and 3.7 the format of the database differs in one field, the version itself. Going
-//! down is refused when the log has entries that the older release does not know.
+//! From 3.5 to 3.7, the database format differs only in the version field. A downgrade is rejected if the WAL
+//! has entries that the target release does not support.
 //!
 //! Source: v3.7.1 `etcdutl/etcdutl/migrate_command.go`, `server/storage/schema/schema.go`,
 //! `server/storage/wal/version.go`.
@@ -23,11 +23,10 @@ use crate::files::{self, database_of};
 use crate::log::{self, Value};
 
 const PLACE: &str = "migrate.rs";
-/// The oldest version whose format can be told from the file.
+/// The oldest version that can be detected from the file.
 const OLDEST: Version = version(5);
-/// The version that brought the field.
+/// The first version that stores the storage version.
 const FIRST_WITH_FIELD: Version = version(6);
-/// The newest version that is known.
 const NEWEST: Version = version(7);
 
 const fn version(minor: u64) -> Version {
@@ -87,14 +86,14 @@ pub(super) fn run(line: &Line) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Our state has one format, which is told apart from those of official servers.
+/// Kvorum's format has no storage version, so only the newest target is accepted, as a no-op.
 fn ours(directory: &Path, target: Version) -> Result<(), Failure> {
     if target == NEWEST {
         up_to_date(target);
         return Ok(());
     }
-    let text = "holds a member of Kvorum, whose state has no storage version; \
-                `etcdutl migrate --to-etcd VERSION` writes it as an official directory";
+    let text = "is a Kvorum data directory, which has no storage version; \
+                `etcdutl migrate --to-etcd VERSION` converts it to etcd's format";
     Err(files::in_file(directory, &text))
 }
 
@@ -143,11 +142,11 @@ fn current(imported: &Imported) -> Result<Version, Failure> {
     }
 }
 
-/// The versions on the way, or why there is none.
+/// Returns the versions to step through.
 fn plan(
     current: Version,
     target: Version,
-    newest_entry: Option<Version>,
+    wal_version: Option<Version>,
 ) -> Result<Vec<Version>, String> {
     let no_plan = |text: &str| Err(format!("cannot create migration plan: {text}"));
     if current.major != target.major {
@@ -162,7 +161,7 @@ fn plan(
     }
     let unknown = [current, target].into_iter().find(|at| *at > NEWEST);
     if let Some(unknown) = unknown {
-        // Going up, the first step that is not known is named; going down, where it starts.
+        // An upgrade reports the first unsupported step, a downgrade its starting version.
         let named = if current < target {
             version(NEWEST.minor.max(current.minor) + 1)
         } else {
@@ -170,7 +169,7 @@ fn plan(
         };
         return no_plan(&format!("version \"{named}\" is not supported"));
     }
-    let newer = newest_entry.filter(|newest| target < current && target < *newest);
+    let newer = wal_version.filter(|newest| target < current && target < *newest);
     if let Some(newest) = newer {
         return Err(format!(
             "cannot downgrade storage, WAL contains newer entries, as the target version ({target}) is lower than the version ({newest}) detected from WAL logs"
@@ -192,7 +191,7 @@ fn set(patch: &mut Patch, target: Version) {
     }
 }
 
-/// The oldest version that knows every entry since the last snapshot.
+/// The oldest version that supports every entry since the last snapshot.
 fn newest_entry(directory: &Path) -> Result<Option<Version>, Failure> {
     let log = directory.join("member").join("wal");
     let recovered = wal::read(&OsVfs::default(), &log)
@@ -200,7 +199,7 @@ fn newest_entry(directory: &Path) -> Result<Option<Version>, Failure> {
     Ok(recovered.entries.iter().filter_map(version_of).max())
 }
 
-/// The version that brought a request; what is older than 3.5 makes no difference here.
+/// Versions before 3.5 are not distinguished.
 fn version_of(entry: &Entry) -> Option<Version> {
     if entry.r#type() != EntryType::EntryNormal {
         return None;

@@ -1,4 +1,4 @@
-//! What the commands do, a file each.
+//! Command implementations, one per file.
 
 mod completion;
 mod defrag;
@@ -14,22 +14,21 @@ use kvorum_member::cluster::SERVER_VERSION;
 
 use crate::commands::{Action, TOOL};
 
-/// Does what a line asks for.
-pub(crate) fn run(action: Action, line: &Line, found: &Found<Action>) -> Result<(), Failure> {
+pub(crate) fn run(action: Action, line: &Line, resolved: &Found<Action>) -> Result<(), Failure> {
     match action {
-        Action::Completion => completion::run(exactly_one(line, found)?, found),
+        Action::Completion => completion::run(exactly_one(line, resolved)?, resolved),
         Action::Defrag => {
-            required(line, found, &["data-dir"])?;
+            required(line, resolved, &["data-dir"])?;
             defrag::run(line)
         }
-        Action::Hashkv => hash::run(input::path(exactly_one(line, found)?), line),
+        Action::Hashkv => hash::run(input::path(exactly_one(line, resolved)?), line),
         Action::Help => help(line),
         Action::Migrate if line.is_given("to-etcd") => {
-            required(line, found, &["data-dir"])?;
+            required(line, resolved, &["data-dir"])?;
             to_etcd::run(line)
         }
         Action::Migrate => {
-            required(line, found, &["data-dir", "target-version"])?;
+            required(line, resolved, &["data-dir", "target-version"])?;
             migrate::run(line)
         }
         Action::SnapshotRestore => restore::run(line),
@@ -52,7 +51,7 @@ fn help(line: &Line) -> Result<(), Failure> {
             .map(|word| go::backquote(word))
             .collect();
         complain(&format!("Unknown help topic [{}]", words.join(" ")));
-        // Here alone the list of flags is without the flag of help.
+        // In this one case etcd omits `--help` from the flag list.
         let usage = usage::usage(&TOOL, &[&TOOL.root]);
         for line in usage.lines().filter(|line| !line.contains("-h, --help")) {
             complain(line);
@@ -63,19 +62,17 @@ fn help(line: &Line) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The only argument of a command that takes one.
-fn exactly_one<'a>(line: &'a Line, found: &Found<Action>) -> Result<&'a [u8], Failure> {
+fn exactly_one<'a>(line: &'a Line, resolved: &Found<Action>) -> Result<&'a [u8], Failure> {
     match line.arguments.as_slice() {
         [only] => Ok(only),
         other => {
             let text = format!("accepts 1 arg(s), received {}", other.len());
-            Err(refused(found, &text))
+            Err(refused(resolved, &text))
         }
     }
 }
 
-/// Flags without which a command does nothing.
-fn required(line: &Line, found: &Found<Action>, names: &[&str]) -> Result<(), Failure> {
+fn required(line: &Line, resolved: &Found<Action>, names: &[&str]) -> Result<(), Failure> {
     let missing: Vec<String> = names
         .iter()
         .filter(|name| !line.is_given(name))
@@ -85,12 +82,12 @@ fn required(line: &Line, found: &Found<Action>, names: &[&str]) -> Result<(), Fa
         return Ok(());
     }
     let text = format!("required flag(s) {} not set", missing.join(", "));
-    Err(refused(found, &text))
+    Err(refused(resolved, &text))
 }
 
-/// An error in the command line: said, then the usage, then said again.
-fn refused(found: &Found<Action>, error: &str) -> Failure {
-    let usage = usage::usage(&TOOL, &found.path);
+/// Like etcd, prints the error both before and after the usage text.
+fn refused(resolved: &Found<Action>, error: &str) -> Failure {
+    let usage = usage::usage(&TOOL, &resolved.path);
     let text = format!("Error: {error}\n{usage}\nError: {error}");
     Failure::verbatim(failure::ERROR, text)
 }

@@ -1,4 +1,4 @@
-//! `snapshot restore`: a saved database becomes the data directory of a member of a new cluster.
+//! `snapshot restore`: creates the data directory for a member of a new cluster from a snapshot.
 //!
 //! Source: v3.7.1 `etcdutl/etcdutl/snapshot_command.go`, `etcdutl/snapshot/v3_snapshot.go`.
 
@@ -22,11 +22,10 @@ use crate::log::{self, Value};
 use crate::members::{self, Members};
 
 const PLACE: &str = "restore.rs";
-/// Bytes of the checksum behind a saved file.
+/// Size of a snapshot's trailing checksum.
 const SHA256_BYTES: u64 = 32;
-/// A database is a multiple of this long, so that a checksum behind it shows.
+/// Database sizes are multiples of this, so the length shows whether a checksum is appended.
 const SECTOR_BYTES: u64 = 512;
-/// Bytes read at once.
 const READ_BYTES: usize = 1 << 20;
 
 pub(super) fn run(line: &Line) -> Result<(), Failure> {
@@ -51,8 +50,8 @@ pub(super) fn run(line: &Line) -> Result<(), Failure> {
         data = format!("{name}.etcd").into();
     }
     let mut log = line.path("wal-dir");
-    let is_log_given = !log.as_os_str().is_empty();
-    if !is_log_given {
+    let has_wal_dir = !log.as_os_str().is_empty();
+    if !has_wal_dir {
         log = data.join("member").join("wal");
     }
     let (data, path) = (data.as_path(), input::path(path));
@@ -64,7 +63,7 @@ pub(super) fn run(line: &Line) -> Result<(), Failure> {
         );
         return Err(Failure::error(text));
     }
-    if is_log_given && log.exists() {
+    if has_wal_dir && log.exists() {
         let text = format!("wal-dir \"{}\" exists", input::shown_path(&log));
         return Err(Failure::error(text));
     }
@@ -72,14 +71,14 @@ pub(super) fn run(line: &Line) -> Result<(), Failure> {
     check_sum(path, line.flag("skip-hash-check"))?;
     let reader = files::open(path)?;
     make_directory(data)?;
-    // A name alone would have no folder that could be synced.
-    let log_site = Path::new(".").join(&log);
+    // A bare file name has no parent directory to sync.
+    let wal_path = Path::new(".").join(&log);
     let site = Site {
         data,
-        log: is_log_given.then_some(log_site.as_path()),
+        log: has_wal_dir.then_some(wal_path.as_path()),
     };
-    if let Some(above) = site.log.and_then(Path::parent) {
-        make_directory(above)?;
+    if let Some(parent) = site.log.and_then(Path::parent) {
+        make_directory(parent)?;
     }
     let message = "Trimming membership information from the backend...";
     log::info(PLACE, message, &[]);
@@ -132,7 +131,7 @@ fn say_bumped(newest: i64, bump: i64) {
     log::info(PLACE, "marking revision compacted", &fields);
 }
 
-/// A line for each member, which scripts wait for.
+/// Scripts wait for these lines.
 fn say_members(members: &[Member]) {
     let cluster = format!("{:x}", cluster_id(members.iter().map(Member::id)).0);
     let mut members: Vec<&Member> = members.iter().collect();
@@ -141,7 +140,7 @@ fn say_members(members: &[Member]) {
         let id = format!("{:x}", member.id().0);
         let fields = [
             ("cluster-id", Value::Text(&cluster)),
-            // Nobody's: the members are those of a cluster that does not run yet.
+            // There is no local member, because the cluster is not running yet.
             ("local-member-id", Value::Text("0")),
             ("added-peer-id", Value::Text(&id)),
             ("added-peer-peer-urls", Value::Texts(&member.peer_urls)),
@@ -170,7 +169,6 @@ fn founding(name: &str, cluster: &Members, token: &str, bump: u64) -> Result<Fou
     })
 }
 
-/// Holds a saved file against the checksum at its end.
 fn check_sum(path: &Path, is_skipped: bool) -> Result<(), Failure> {
     let failed = |error| files::disk("read", path, &error);
     let mut file = File::open(path).map_err(|error| files::disk("open", path, &error))?;
@@ -194,7 +192,7 @@ fn check_sum(path: &Path, is_skipped: bool) -> Result<(), Failure> {
         let wanted = usize::try_from(left).map_or(READ_BYTES, |left| left.min(READ_BYTES));
         let count = file.read(&mut buffer[..wanted]).map_err(failed)?;
         if count == 0 {
-            return Err(files::in_file(path, &"it became shorter while it was read"));
+            return Err(files::in_file(path, &"file was truncated while being read"));
         }
         hash.update(&buffer[..count]);
         left -= count as u64;

@@ -1,4 +1,4 @@
-//! `snapshot status`: what a database file holds, and one hash over all of it.
+//! `snapshot status`: hash, revision, key count and size of a database file.
 //!
 //! Source: v3.7.1 `etcdutl/snapshot/v3_snapshot.go` (`Status`).
 

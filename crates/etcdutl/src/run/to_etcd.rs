@@ -1,4 +1,4 @@
-//! `migrate --to-etcd`: our directory becomes that of an official server.
+//! `migrate --to-etcd`: converts a Kvorum data directory to etcd's format.
 
 use std::fs::{File, TryLockError};
 use std::path::Path;
@@ -22,7 +22,7 @@ pub(super) fn run(line: &Line) -> Result<(), Failure> {
     let text = line.text("to-etcd");
     let version = text.parse().or_else(|_| format!("{text}.0").parse());
     let version: Version =
-        version.map_err(|_| Failure::arguments(format!("no version of etcd: \"{text}\"")))?;
+        version.map_err(|_| Failure::arguments(format!("invalid etcd version: \"{text}\"")))?;
     if !(OLDEST..=SERVER_VERSION.of_cluster()).contains(&version.of_cluster()) {
         let text = format!("version {text} not supported. Minimal \"3.4\", maximal \"3.7\"");
         return Err(Failure::arguments(text));
@@ -31,25 +31,25 @@ pub(super) fn run(line: &Line) -> Result<(), Failure> {
     let member = directory.join("member");
     files::stat(&member)?;
     if !files::is_ours(directory) {
-        return Err(files::in_file(directory, &"holds no state of Kvorum"));
+        return Err(files::in_file(directory, &"not a Kvorum data directory"));
     }
     let mut log = line.path("wal-dir");
     if log.as_os_str().is_empty() {
         log = member.join("wal");
     }
     if !log.exists() {
-        let text = "there is no log; give the server's --wal-dir, if it had one";
+        let text = "WAL not found; pass --wal-dir if the server used one";
         return Err(files::in_file(&log, &text));
     }
     let _lock = lock(&member)?;
-    let given = official::give_back(&OsVfs::default(), &member, &log, version)
+    let converted = official::give_back(&OsVfs::default(), &member, &log, version)
         .map_err(|error| files::chain(&error))?;
-    let (version, database) = (version.short(), given.database.display().to_string());
-    let kept = given.kept.display().to_string();
+    let (version, database) = (version.short(), converted.database.display().to_string());
+    let kept = converted.kept.display().to_string();
     let fields = [
         ("version", Value::Text(&version)),
         ("database", Value::Text(&database)),
-        ("revision", Value::Number(given.revision.unsigned_abs())),
+        ("revision", Value::Number(converted.revision.unsigned_abs())),
         ("kept", Value::Text(&kept)),
     ];
     let text = "wrote the data directory of an official etcd server";
@@ -57,7 +57,7 @@ pub(super) fn run(line: &Line) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The lock that our server holds while it runs.
+/// Takes the lock that a running server holds.
 fn lock(member: &Path) -> Result<File, Failure> {
     let file = File::open(member).map_err(|error| files::disk("open", member, &error))?;
     match file.try_lock() {
