@@ -1,4 +1,4 @@
-//! Certificates that are made for a test and forgotten after it.
+//! Throwaway certificates for tests.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -11,32 +11,31 @@ use rcgen::{
     SerialNumber, date_time_ymd,
 };
 
-/// The name in certificates of users.
+/// The common name, which the server uses as the user name.
 const USER: &str = "worker";
 
-/// The number of an authority's first certificate.
 const FIRST_SERIAL: u64 = 200;
 
-/// Who signs certificates.
+/// A certificate authority for tests.
 pub struct Authority {
     folder: PathBuf,
     issuer: CertifiedIssuer<'static, KeyPair>,
-    /// The number of the last certificate of each name.
+    /// The serial number of the latest certificate for each name.
     issued: RefCell<BTreeMap<String, u64>>,
 }
 
 impl Authority {
-    /// An authority whose own certificate is `NAME.pem` in this folder.
+    /// Creates a CA and writes its certificate to `NAME.pem` in `folder`.
     ///
     /// # Panics
-    /// When the folder cannot be written.
+    /// If the folder cannot be written.
     pub fn new(folder: &Path, name: &str) -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.distinguished_name.push(DnType::CommonName, name);
-        let key = KeyPair::generate().expect("a key");
-        let issuer = CertifiedIssuer::self_signed(params, key).expect("a certificate");
+        let key = KeyPair::generate().expect("failed to generate key");
+        let issuer = CertifiedIssuer::self_signed(params, key).expect("failed to sign certificate");
         write(folder, &format!("{name}.pem"), &issuer.pem());
         Self {
             folder: folder.to_owned(),
@@ -45,27 +44,28 @@ impl Authority {
         }
     }
 
-    /// Makes or replaces `NAME.pem` and `NAME.key`: a certificate for these hosts, to serve and to call with.
+    /// Writes `NAME.pem` and `NAME.key`: a certificate for `hosts`, valid for both server and client
+    /// authentication.
     ///
     /// # Panics
-    /// When the files cannot be written.
+    /// If the files cannot be written.
     pub fn issue(&self, name: &str, common_name: &str, hosts: &[&str]) {
         self.issue_as(IsCa::NoCa, name, common_name, hosts);
     }
 
-    /// The same with `CA:TRUE`, which `openssl req -x509 -CA` sets by default.
+    /// Like [`Self::issue`], but with `CA:TRUE`, which `openssl req -x509 -CA` sets by default.
     ///
     /// # Panics
-    /// When the files cannot be written.
+    /// If the files cannot be written.
     pub fn issue_marked(&self, name: &str, common_name: &str, hosts: &[&str]) {
-        let mark = IsCa::Ca(BasicConstraints::Unconstrained);
-        self.issue_as(mark, name, common_name, hosts);
+        let is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        self.issue_as(is_ca, name, common_name, hosts);
     }
 
-    fn issue_as(&self, mark: IsCa, name: &str, common_name: &str, hosts: &[&str]) {
+    fn issue_as(&self, is_ca: IsCa, name: &str, common_name: &str, hosts: &[&str]) {
         let hosts: Vec<String> = hosts.iter().map(|&host| host.to_owned()).collect();
-        let mut params = CertificateParams::new(hosts).expect("names of hosts");
-        params.is_ca = mark;
+        let mut params = CertificateParams::new(hosts).expect("valid host names");
+        params.is_ca = is_ca;
         params
             .distinguished_name
             .push(DnType::CommonName, common_name);
@@ -77,18 +77,18 @@ impl Authority {
         let serial = issued.values().max().map_or(FIRST_SERIAL, |last| last + 1);
         issued.insert(name.to_owned(), serial);
         params.serial_number = Some(serial.into());
-        let key = KeyPair::generate().expect("a key");
-        let certificate = params.signed_by(&key, &self.issuer).expect("a certificate");
+        let key = KeyPair::generate().expect("failed to generate key");
+        let certificate = params.signed_by(&key, &self.issuer).expect("failed to sign certificate");
         write(&self.folder, &format!("{name}.pem"), &certificate.pem());
         write(&self.folder, &format!("{name}.key"), &key.serialize_pem());
     }
 }
 
 impl Authority {
-    /// Makes or replaces `LIST`, a list of revoked certificates in DER: the last ones of these names.
+    /// Writes a DER-encoded CRL to the file `list`, revoking the latest certificate for each name.
     ///
     /// # Panics
-    /// When a name has none, or the file cannot be written.
+    /// If no certificate was issued for a name, or the file cannot be written.
     pub fn revoke(&self, list: &str, names: &[&str]) {
         let issued = self.issued.borrow();
         let revoked = |name: &&str| RevokedCertParams {
@@ -105,37 +105,37 @@ impl Authority {
             revoked_certs: names.iter().map(revoked).collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        let made = params.signed_by(&self.issuer).expect("a list");
-        fs::write(self.folder.join(list), made.der()).expect("a file of a list");
+        let crl = params.signed_by(&self.issuer).expect("failed to sign CRL");
+        fs::write(self.folder.join(list), crl.der()).expect("failed to write CRL");
     }
 }
 
 fn write(folder: &Path, name: &str, text: &str) {
-    fs::write(folder.join(name), text).expect("a file of a certificate");
+    fs::write(folder.join(name), text).expect("failed to write PEM file");
 }
 
-/// Files of certificates and keys, in a folder of their own.
+/// A standard set of test certificates and keys.
 pub struct Certificates {
     folder: PathBuf,
 }
 
 impl Certificates {
-    /// Files, in this folder:
+    /// Writes these files to `folder`:
     ///
-    /// | name | what it is |
+    /// | file | contents |
     /// |---|---|
-    /// | `ca.pem` | the authority that both sides trust |
-    /// | `server.pem`, `server.key` | by it, for `127.0.0.1` and `localhost` |
-    /// | `elsewhere.pem`, `elsewhere.key` | by it, for another host |
-    /// | `client.pem`, `client.key` | by it, for the user `worker` |
-    /// | `alone.pem`, `alone.key` | for `127.0.0.1`, an authority by itself, as simple recipes make it |
-    /// | `other-ca.pem` | an authority that nobody trusts |
-    /// | `other.pem`, `other.key` | a client by that one |
+    /// | `ca.pem` | the CA that both sides trust |
+    /// | `server.pem`, `server.key` | signed by it, for `127.0.0.1` and `localhost` |
+    /// | `elsewhere.pem`, `elsewhere.key` | signed by it, for another host |
+    /// | `client.pem`, `client.key` | signed by it, for the user `worker` |
+    /// | `alone.pem`, `alone.key` | self-signed with `CA:TRUE`, for `127.0.0.1` |
+    /// | `other-ca.pem` | an untrusted CA |
+    /// | `other.pem`, `other.key` | a client certificate from the untrusted CA |
     ///
     /// # Panics
-    /// When the folder cannot be written.
+    /// If the folder cannot be written.
     pub fn new(folder: &Path) -> Self {
-        let made = Self {
+        let certificates = Self {
             folder: folder.to_owned(),
         };
         let ca = Authority::new(folder, "ca");
@@ -144,25 +144,25 @@ impl Certificates {
         ca.issue("elsewhere", USER, &["node.elsewhere.example"]);
         ca.issue("client", USER, &[]);
         other.issue("other", USER, &[]);
-        made.alone();
-        made
+        certificates.alone();
+        certificates
     }
 
-    /// Path of a file, as text.
+    /// Returns the path of one of the files.
     ///
     /// # Panics
-    /// When the folder's name is no text.
+    /// If the path is not UTF-8.
     pub fn path(&self, name: &str) -> String {
         let path = self.folder.join(name);
-        path.to_str().expect("a path in UTF-8").to_owned()
+        path.to_str().expect("path must be UTF-8").to_owned()
     }
 
     fn alone(&self) {
         let hosts = vec!["127.0.0.1".to_owned()];
-        let mut params = CertificateParams::new(hosts).expect("names of hosts");
+        let mut params = CertificateParams::new(hosts).expect("valid host names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().expect("a key");
-        let certificate = params.self_signed(&key).expect("a certificate");
+        let key = KeyPair::generate().expect("failed to generate key");
+        let certificate = params.self_signed(&key).expect("failed to sign certificate");
         write(&self.folder, "alone.pem", &certificate.pem());
         write(&self.folder, "alone.key", &key.serialize_pem());
     }

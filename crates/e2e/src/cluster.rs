@@ -1,4 +1,4 @@
-//! Several members on this machine, each a process of its own, ours and official ones mixed as the test wants.
+//! A local cluster with one process per member. Kvorum and official members can be mixed.
 
 mod questions;
 
@@ -20,13 +20,12 @@ use crate::server::{START_LIMIT, free_port, new_folder, wait_for};
 
 pub use questions::Standing;
 
-/// How long a process may take to end after a signal.
+/// How long a process may take to exit after a signal.
 const STOP_LIMIT: Duration = Duration::from_secs(120);
 
-/// Process ids of the running members, by place in the cluster.
+/// Process IDs of the running members, by member index.
 pub type Residents = Arc<Mutex<BTreeMap<usize, u32>>>;
 
-/// One member.
 struct Node {
     subject: Subject,
     binary: PathBuf,
@@ -35,23 +34,23 @@ struct Node {
     host: String,
     client_port: u16,
     peer_port: u16,
-    /// Where peers are told to reach it: its own port, or something in between.
+    /// The member's own peer port, or that of a proxy in front of it.
     advertised_peer_port: u16,
-    /// `https` where peers speak TLS.
+    /// `http` or `https`.
     peer_scheme: &'static str,
     flags: Vec<String>,
-    /// What starts the binary, before its own name; empty for nothing.
+    /// Command prefix used to launch the binary, if any.
     wrapper: Vec<String>,
     process: Option<Process>,
     earlier: Vec<String>,
 }
 
-/// A cluster; killed and cleaned up at the end.
+/// A test cluster. Dropping it kills the members and, unless the test failed, removes their data.
 pub struct Cluster {
     etcdctl: PathBuf,
     folder: PathBuf,
     nodes: Vec<Node>,
-    /// Members that there ever were: each has a name of its own.
+    /// Includes removed members, so that names are never reused.
     named: usize,
     flags: Vec<String>,
     /// The TLS flags of etcdctl; empty if clients use plaintext.
@@ -60,7 +59,6 @@ pub struct Cluster {
 }
 
 impl Node {
-    /// Where peers reach it.
     fn peer_url(&self) -> String {
         let (scheme, port) = (self.peer_scheme, self.advertised_peer_port);
         format!("{scheme}://{}:{port}", self.host)
@@ -68,8 +66,8 @@ impl Node {
 }
 
 impl Cluster {
-    /// Chooses ports and folders for these members without starting any. None when a binary is not to be had, which
-    /// is then on record as a skip.
+    /// Allocates ports and directories without starting any member. Records a skip and returns `None` if a
+    /// binary is unavailable.
     pub fn prepare(subjects: &[Subject], flags: &[&str]) -> Option<Self> {
         let mut cluster = Self {
             etcdctl: peer("etcd-3.7.1", "etcdctl")?,
@@ -87,30 +85,30 @@ impl Cluster {
         Some(cluster)
     }
 
-    /// Starts a new cluster of these members and waits until all serve.
+    /// Starts a new cluster and waits until all members are ready.
     ///
     /// # Panics
-    /// When one does not become ready.
+    /// If a member does not become ready.
     pub fn start(subjects: &[Subject], flags: &[&str]) -> Option<Self> {
         let mut cluster = Self::prepare(subjects, flags)?;
         cluster.launch_all();
         Some(cluster)
     }
 
-    /// Starts all members and waits until they serve.
+    /// Starts all members and waits until they are ready.
     ///
     /// # Panics
-    /// When one runs already or does not become ready.
+    /// If a member is already running or does not become ready.
     pub fn launch_all(&mut self) {
-        for place in 0..self.size() {
-            self.launch(place);
+        for index in 0..self.size() {
+            self.launch(index);
         }
-        for place in 0..self.size() {
-            self.wait_ready(place);
+        for index in 0..self.size() {
+            self.wait_ready(index);
         }
     }
 
-    /// Chooses ports for one more member; its place.
+    /// Returns the new member's index.
     fn prepare_node(&mut self, subject: Subject) -> Option<usize> {
         let binary = subject.etcd()?;
         let peer_port = free_port();
@@ -132,7 +130,7 @@ impl Cluster {
         Some(self.nodes.len() - 1)
     }
 
-    /// The list of all members, as flags give it.
+    /// Returns the value for `--initial-cluster`.
     pub fn list(&self) -> String {
         let parts = self
             .nodes
@@ -141,20 +139,20 @@ impl Cluster {
         parts.collect::<Vec<_>>().join(",")
     }
 
-    /// Adds a member with `etcdctl member add` and prepares its process; its place. `learner`: without a vote.
+    /// Runs `etcdctl member add` and returns the new member's index. Does not start the member.
     ///
     /// # Panics
-    /// When it is refused.
+    /// If the change is rejected.
     pub fn add(&mut self, subject: Subject, learner: bool) -> Option<usize> {
-        let place = self.prepare_node(subject)?;
-        let (name, url) = (self.nodes[place].name.clone(), self.peer_url(place));
+        let index = self.prepare_node(subject)?;
+        let (name, url) = (self.nodes[index].name.clone(), self.peer_url(index));
         let mut command = vec!["member", "add", &name, "--peer-urls", &url];
         if learner {
             command.push("--learner");
         }
         self.change(&command);
         let list = self.list();
-        self.nodes[place].flags = [
+        self.nodes[index].flags = [
             "--initial-cluster",
             &list,
             "--initial-cluster-state",
@@ -162,29 +160,29 @@ impl Cluster {
         ]
         .map(str::to_owned)
         .to_vec();
-        Some(place)
+        Some(index)
     }
 
-    /// Forgets a member that was removed and has ended. Those behind it move up by one place.
+    /// Stops tracking a removed member. The indexes of later members decrease by one.
     ///
     /// # Panics
-    /// When it runs.
-    pub fn forget(&mut self, place: usize) {
-        assert!(self.nodes[place].process.is_none(), "the member runs");
-        self.nodes.remove(place);
+    /// If the member is still running.
+    pub fn forget(&mut self, index: usize) {
+        assert!(self.nodes[index].process.is_none(), "member is still running");
+        self.nodes.remove(index);
         let running = self.nodes.iter().enumerate();
-        let running = running.filter_map(|(place, node)| Some((place, node.process.as_ref()?)));
-        *self.lock_residents() = running.map(|(place, it)| (place, it.pid())).collect();
+        let running = running.filter_map(|(index, node)| Some((index, node.process.as_ref()?)));
+        *self.lock_residents() = running.map(|(index, it)| (index, it.pid())).collect();
     }
 
-    /// Whether a member's process was started and not ended by the test.
-    pub fn is_running(&self, place: usize) -> bool {
-        self.nodes[place].process.is_some()
+    /// Whether the test has started the member and not stopped it.
+    pub fn is_running(&self, index: usize) -> bool {
+        self.nodes[index].process.is_some()
     }
 
-    /// Process id of a member that runs.
-    pub fn pid(&self, place: usize) -> u32 {
-        self.process(place).pid()
+    /// The process ID of a running member.
+    pub fn pid(&self, index: usize) -> u32 {
+        self.process(index).pid()
     }
 
     /// How many members there are, running or not.
@@ -192,23 +190,23 @@ impl Cluster {
         self.nodes.len()
     }
 
-    /// URL of a member's peer port as peers know it.
-    pub fn peer_url(&self, place: usize) -> String {
-        self.nodes[place].peer_url()
+    /// The member's advertised peer URL.
+    pub fn peer_url(&self, index: usize) -> String {
+        self.nodes[index].peer_url()
     }
 
-    /// A member's own peer port.
-    pub fn peer_port(&self, place: usize) -> u16 {
-        self.nodes[place].peer_port
+    /// The peer port that the member listens on.
+    pub fn peer_port(&self, index: usize) -> u16 {
+        self.nodes[index].peer_port
     }
 
-    /// Has peers reach a member at another port, which leads to its own. Before the first start.
-    pub fn advertise(&mut self, place: usize, port: u16) {
-        self.nodes[place].advertised_peer_port = port;
+    /// Makes a member advertise a proxy's port to its peers. Call it before the first start.
+    pub fn advertise(&mut self, index: usize, port: u16) {
+        self.nodes[index].advertised_peer_port = port;
         self.list_all();
     }
 
-    /// Has members speak TLS with each other; each has to be given a certificate. Before the first start.
+    /// Switches to https peer URLs. Each member also needs certificate flags. Call it before the first start.
     pub fn secure_peers(&mut self) {
         for node in &mut self.nodes {
             node.peer_scheme = "https";
@@ -221,16 +219,15 @@ impl Cluster {
         self.client_tls = etcdctl_flags;
     }
 
-    /// Has each member run on a host of its own. Before the first start.
+    /// Runs each member in its own network namespace. Call it before the first start.
     pub fn settle(&mut self, hosts: &Hosts) {
-        for (place, node) in self.nodes.iter_mut().enumerate() {
-            node.host = hosts.address(place);
-            node.wrapper = hosts.wrapper(place);
+        for (index, node) in self.nodes.iter_mut().enumerate() {
+            node.host = hosts.address(index);
+            node.wrapper = hosts.wrapper(index);
         }
         self.list_all();
     }
 
-    /// Every member is told of all.
     fn list_all(&mut self) {
         let list = self.list();
         for node in &mut self.nodes {
@@ -238,78 +235,78 @@ impl Cluster {
         }
     }
 
-    /// More flags for one member.
-    pub fn add_flags(&mut self, place: usize, flags: &[&str]) {
+    /// Adds flags for one member.
+    pub fn add_flags(&mut self, index: usize, flags: &[&str]) {
         let flags = flags.iter().map(|&flag| flag.to_owned());
-        self.nodes[place].flags.extend(flags);
+        self.nodes[index].flags.extend(flags);
     }
 
-    /// The flags of one member about the cluster in place of the list of all.
-    pub fn replace_flags(&mut self, place: usize, flags: &[&str]) {
-        self.nodes[place].flags = flags.iter().map(|&flag| flag.to_owned()).collect();
+    /// Replaces a member's own flags, including `--initial-cluster`.
+    pub fn replace_flags(&mut self, index: usize, flags: &[&str]) {
+        self.nodes[index].flags = flags.iter().map(|&flag| flag.to_owned()).collect();
     }
 
-    /// Has another server run a member from its next start on. None when its binary is not to be had.
-    pub fn replace_binary(&mut self, place: usize, subject: Subject) -> Option<()> {
-        let node = &mut self.nodes[place];
+    /// Changes the binary for the member's next start. Returns `None` if it is unavailable.
+    pub fn replace_binary(&mut self, index: usize, subject: Subject) -> Option<()> {
+        let node = &mut self.nodes[index];
         node.binary = subject.etcd()?;
         node.subject = subject;
         Some(())
     }
 
-    /// Has a program start a member: its words, before the name of the member's binary.
-    pub fn wrap(&mut self, place: usize, wrapper: &[&str]) {
-        self.nodes[place].wrapper = wrapper.iter().map(|&word| word.to_owned()).collect();
+    /// Sets a command prefix for launching the member.
+    pub fn wrap(&mut self, index: usize, wrapper: &[&str]) {
+        self.nodes[index].wrapper = wrapper.iter().map(|&word| word.to_owned()).collect();
     }
 
     /// URL of a member's client port.
-    pub fn endpoint(&self, place: usize) -> String {
+    pub fn endpoint(&self, index: usize) -> String {
         let scheme = if self.client_tls.is_empty() {
             "http"
         } else {
             "https"
         };
-        format!("{scheme}://{}", self.client_address(place))
+        format!("{scheme}://{}", self.client_address(index))
     }
 
-    /// Where a member serves clients.
+    /// The member's client socket address.
     ///
     /// # Panics
-    /// When its host has no address.
-    pub fn client_address(&self, place: usize) -> SocketAddr {
-        let node = &self.nodes[place];
-        let host: IpAddr = node.host.parse().expect("hosts have addresses");
+    /// If its host is not an IP address.
+    pub fn client_address(&self, index: usize) -> SocketAddr {
+        let node = &self.nodes[index];
+        let host: IpAddr = node.host.parse().expect("host must be an IP address");
         (host, node.client_port).into()
     }
 
     /// A member's client port.
-    pub fn client_port(&self, place: usize) -> u16 {
-        self.nodes[place].client_port
+    pub fn client_port(&self, index: usize) -> u16 {
+        self.nodes[index].client_port
     }
 
-    /// The client URLs of all members whose processes run.
+    /// The client URLs of all running members.
     pub fn endpoints(&self) -> Vec<String> {
-        let running = (0..self.nodes.len()).filter(|&place| self.nodes[place].process.is_some());
-        running.map(|place| self.endpoint(place)).collect()
+        let running = (0..self.nodes.len()).filter(|&index| self.nodes[index].process.is_some());
+        running.map(|index| self.endpoint(index)).collect()
     }
 
-    /// Where a member keeps its data.
-    pub fn data_directory(&self, place: usize) -> PathBuf {
-        self.folder.join(&self.nodes[place].name)
+    /// The member's data directory.
+    pub fn data_directory(&self, index: usize) -> PathBuf {
+        self.folder.join(&self.nodes[index].name)
     }
 
-    /// Loses a member's data.
+    /// Deletes a member's data directory.
     ///
     /// # Panics
-    /// When it runs, or the files cannot be removed.
-    pub fn wipe(&mut self, place: usize) {
-        assert!(self.nodes[place].process.is_none(), "the member runs");
-        fs::remove_dir_all(self.data_directory(place)).expect("data to remove");
+    /// If the member is running or the files cannot be removed.
+    pub fn wipe(&mut self, index: usize) {
+        assert!(self.nodes[index].process.is_none(), "member is still running");
+        fs::remove_dir_all(self.data_directory(index)).expect("failed to remove data directory");
     }
 
-    fn command(&self, place: usize) -> Command {
-        let node = &self.nodes[place];
-        let (client, peers) = (self.endpoint(place), self.peer_url(place));
+    fn command(&self, index: usize) -> Command {
+        let node = &self.nodes[index];
+        let (client, peers) = (self.endpoint(index), self.peer_url(index));
         let listen = format!("{}://{}:{}", node.peer_scheme, node.host, node.peer_port);
         let mut words = node.wrapper.iter().map(OsString::from).collect::<Vec<_>>();
         words.push(node.binary.clone().into_os_string());
@@ -320,7 +317,7 @@ impl Cluster {
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())
             .current_dir(&self.folder)
             .arg("--data-dir")
-            .arg(self.data_directory(place))
+            .arg(self.data_directory(index))
             .args(["--name", &node.name])
             .args(["--listen-client-urls", &client])
             .args(["--advertise-client-urls", &client])
@@ -334,15 +331,15 @@ impl Cluster {
         command
     }
 
-    /// Starts a member's process and does not wait.
+    /// Starts a member without waiting for it to become ready.
     ///
     /// # Panics
-    /// When it runs already.
-    pub fn launch(&mut self, place: usize) {
-        assert!(self.nodes[place].process.is_none(), "the member runs");
-        let process = Process::spawn(&mut self.command(place));
-        self.lock_residents().insert(place, process.pid());
-        self.nodes[place].process = Some(process);
+    /// If it is already running.
+    pub fn launch(&mut self, index: usize) {
+        assert!(self.nodes[index].process.is_none(), "member is already running");
+        let process = Process::spawn(&mut self.command(index));
+        self.lock_residents().insert(index, process.pid());
+        self.nodes[index].process = Some(process);
     }
 
     /// The process ids of the running members, kept up to date until the cluster is dropped.
@@ -351,104 +348,105 @@ impl Cluster {
     }
 
     fn lock_residents(&self) -> MutexGuard<'_, BTreeMap<usize, u32>> {
-        self.residents.lock().expect("nobody panics with it")
+        self.residents.lock().expect("mutex poisoned")
     }
 
-    /// Waits until a member says that it serves.
+    /// Waits until the member logs that it is ready.
     ///
     /// # Panics
-    /// When it ends or takes too long instead.
-    pub fn wait_ready(&self, place: usize) {
-        let line = self.nodes[place].subject.ready_line();
-        let ready = self.logs(place, line, START_LIMIT);
+    /// If it exits or times out first.
+    pub fn wait_ready(&self, index: usize) {
+        let line = self.nodes[index].subject.ready_line();
+        let ready = self.logs(index, line, START_LIMIT);
         assert!(
             ready,
-            "member {place} is not ready:\n{}",
-            self.log(place).join("\n")
+            "member {index} is not ready:\n{}",
+            self.log(index).join("\n")
         );
     }
 
-    /// Waits for a line of a member's running process that contains `text`.
-    pub fn logs(&self, place: usize, text: &str, limit: Duration) -> bool {
-        self.process(place).wait_for(text, 0, limit).is_some()
+    /// Waits until the member's current process logs a line containing `text`. Returns `false` on timeout or
+    /// exit.
+    pub fn logs(&self, index: usize, text: &str, limit: Duration) -> bool {
+        self.process(index).wait_for(text, 0, limit).is_some()
     }
 
-    /// Everything that a member's processes wrote.
-    pub fn log(&self, place: usize) -> Vec<String> {
-        let node = &self.nodes[place];
+    /// The member's log, including previous runs.
+    pub fn log(&self, index: usize) -> Vec<String> {
+        let node = &self.nodes[index];
         let mut lines = node.earlier.clone();
         lines.extend(node.process.iter().flat_map(Process::lines));
         lines
     }
 
-    fn process(&self, place: usize) -> &Process {
-        self.nodes[place].process.as_ref().expect("the member runs")
+    fn process(&self, index: usize) -> &Process {
+        self.nodes[index].process.as_ref().expect("member is not running")
     }
 
-    /// Ends a member with SIGKILL.
-    pub fn kill(&mut self, place: usize) {
-        self.lock_residents().remove(&place);
-        let node = &mut self.nodes[place];
+    /// Kills a member with SIGKILL.
+    pub fn kill(&mut self, index: usize) {
+        self.lock_residents().remove(&index);
+        let node = &mut self.nodes[index];
         if let Some(mut process) = node.process.take() {
             process.kill();
             node.earlier.extend(process.lines());
         }
     }
 
-    /// Sends a member any signal.
-    pub fn signal(&self, place: usize, signal: Signal) {
-        self.process(place).signal(signal);
+    /// Sends a signal to a member.
+    pub fn signal(&self, index: usize, signal: Signal) {
+        self.process(index).signal(signal);
     }
 
-    /// Ends a member with SIGTERM: how it ended and how long it took.
+    /// Stops a member with SIGTERM. Returns its exit status and how long it took to exit.
     ///
     /// # Panics
-    /// When it does not end.
-    pub fn terminate(&mut self, place: usize) -> (ExitStatus, Duration) {
-        self.process(place).terminate();
-        self.wait_exit(place)
+    /// If it does not exit in time.
+    pub fn terminate(&mut self, index: usize) -> (ExitStatus, Duration) {
+        self.process(index).terminate();
+        self.wait_exit(index)
     }
 
-    /// Waits until a member ends.
+    /// Waits for a member to exit. Returns its exit status and the time waited.
     ///
     /// # Panics
-    /// When it does not end.
-    pub fn wait_exit(&mut self, place: usize) -> (ExitStatus, Duration) {
-        self.lock_residents().remove(&place);
-        let node = &mut self.nodes[place];
-        let mut process = node.process.take().expect("the member runs");
+    /// If it does not exit in time.
+    pub fn wait_exit(&mut self, index: usize) -> (ExitStatus, Duration) {
+        self.lock_residents().remove(&index);
+        let node = &mut self.nodes[index];
+        let mut process = node.process.take().expect("member is not running");
         let ended = process.wait_exit(STOP_LIMIT);
         node.earlier.extend(process.lines());
         ended.unwrap_or_else(|| panic!("still running:\n{}", node.earlier.join("\n")))
     }
 
-    /// Starts a member again on its data and waits until it serves.
-    pub fn restart(&mut self, place: usize) {
-        self.kill(place);
-        self.launch(place);
-        self.wait_ready(place);
+    /// Kills a member, restarts it with the same data and waits until it is ready.
+    pub fn restart(&mut self, index: usize) {
+        self.kill(index);
+        self.launch(index);
+        self.wait_ready(index);
     }
 
-    /// Waits until `look` sees something.
+    /// Polls `probe` until it returns `Some`.
     ///
     /// # Panics
-    /// When it sees nothing in time.
-    pub fn wait<T>(&self, what: &str, look: impl Fn() -> Option<T>) -> T {
-        wait_for(what, look, || self.tails())
+    /// On timeout.
+    pub fn wait<T>(&self, what: &str, probe: impl Fn() -> Option<T>) -> T {
+        wait_for(what, probe, || self.tails())
     }
 
     fn tails(&self) -> String {
         const SHOWN: usize = 25;
         let mut text = String::new();
-        for (place, node) in self.nodes.iter().enumerate() {
-            let lines = self.log(place);
+        for (index, node) in self.nodes.iter().enumerate() {
+            let lines = self.log(index);
             let tail = &lines[lines.len().saturating_sub(SHOWN)..];
             text.push_str(&format!("--- {}\n{}\n", node.name, tail.join("\n")));
         }
         text
     }
 
-    /// The folder of the whole cluster.
+    /// The directory that contains all members' data directories.
     pub fn folder(&self) -> &Path {
         &self.folder
     }
@@ -456,8 +454,8 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        for place in 0..self.nodes.len() {
-            self.kill(place);
+        for index in 0..self.nodes.len() {
+            self.kill(index);
         }
         if std::thread::panicking() {
             eprintln!("data: {}\n{}", self.folder.display(), self.tails());

@@ -1,16 +1,16 @@
-//! Chance from a seed: the same seed throws the same numbers on every machine.
+//! A seeded random number generator that gives the same sequence on every machine.
 
-/// A generator of pseudo-random numbers (splitmix64: small, and good enough to choose test cases).
+/// `SplitMix64`: small, and good enough for choosing test cases.
 #[derive(Clone, Debug)]
 pub struct Dice(u64);
 
 impl Dice {
-    /// Dice that throw the numbers of `seed`.
+    /// Creates a generator from `seed`.
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// Any number.
+    /// Returns a random `u64`.
     pub fn throw(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -24,7 +24,7 @@ impl Dice {
         self.throw() % end
     }
 
-    /// True once in `times` throws on average.
+    /// Returns `true` with probability `1 / times`.
     pub fn once_in(&mut self, times: u64) -> bool {
         self.below(times) == 0
     }

@@ -1,4 +1,4 @@
-//! Folders of servers: copied, and compared byte for byte.
+//! Copies and compares data directories.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -6,16 +6,16 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-/// What a folder holds: each path with its mode, and of files length and checksum. Two equal
-/// prints mean that nobody changed anything.
+/// Maps each path to its mode and, for files, length and checksum. Used to show that a directory is
+/// unchanged.
 pub type Print = BTreeMap<PathBuf, (u32, Option<(usize, u32)>)>;
 
-/// The print of everything below `folder`.
+/// Fingerprints everything under `folder`.
 ///
 /// # Panics
-/// When something there cannot be read.
+/// If an entry cannot be read.
 pub fn print(folder: &Path) -> Print {
-    let mut print = Print::new();
+    let mut fingerprint = Print::new();
     walk(folder, &mut |path, is_file| {
         let mode = fs::metadata(path)?.permissions().mode();
         let content = match is_file {
@@ -25,17 +25,17 @@ pub fn print(folder: &Path) -> Print {
             }
             false => None,
         };
-        print.insert(path.to_owned(), (mode, content));
+        fingerprint.insert(path.to_owned(), (mode, content));
         Ok(())
     })
-    .unwrap_or_else(|error| panic!("look at {}: {error}", folder.display()));
-    print
+    .unwrap_or_else(|error| panic!("cannot read {}: {error}", folder.display()));
+    fingerprint
 }
 
-/// Copies everything below `from` to `to`, which is made when it is missing.
+/// Copies `from` recursively to `to`, creating it if necessary.
 ///
 /// # Panics
-/// When that fails.
+/// On an I/O error.
 pub fn copy(from: &Path, to: &Path) {
     let copy_all = || {
         make_like(from, to)?;

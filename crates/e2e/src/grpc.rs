@@ -1,8 +1,7 @@
 //! A raw gRPC client: bytes in, bytes out.
 //!
-//! Library clients hide what a test has to see (exact bytes, codes, texts, trailers) and refuse to
-//! send what a test has to send (rubbish). This one puts a message into a frame and a frame into an
-//! HTTP/2 stream, and nothing else.
+//! Client libraries hide details that tests need (exact bytes, codes, messages, trailers) and refuse to send
+//! malformed data. This client only frames messages and sends them over HTTP/2.
 
 use std::fmt;
 use std::future::Future;
@@ -20,24 +19,24 @@ use tokio::net::TcpStream;
 
 use crate::machine_time::in_machine_time;
 
-/// Bytes before each message: a flag for compression, and the length.
+/// Compression flag and message length.
 const FRAME_HEAD: usize = 5;
-/// How long any single answer may take, in [`MachineTime`](crate::machine_time::MachineTime).
+/// Timeout for each response, in [`MachineTime`](crate::machine_time::MachineTime).
 pub const LIMIT: Duration = Duration::from_secs(60);
-/// Window of a stream and of the connection, in bytes.
+/// Flow control window of each stream and of the connection, in bytes.
 const WINDOW: u32 = 8 << 20;
 
-/// Why a call brought no message.
+/// A failed gRPC call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// The server said so.
+    /// The server returned an error status.
     Status {
         /// gRPC code.
         code: u32,
-        /// Text, decoded.
+        /// Percent-decoded message.
         message: String,
     },
-    /// The connection or the stream broke, or no answer came in time.
+    /// The connection or stream broke, or the call timed out.
     Transport(String),
 }
 
@@ -58,15 +57,15 @@ impl From<h2::Error> for Failure {
     }
 }
 
-/// Runs a test's own async part on a thread of its own.
+/// Runs a future on a new single-threaded runtime.
 ///
 /// # Panics
-/// When there is no runtime to be had.
+/// If the runtime cannot be created.
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
-    runtime.expect("a runtime").block_on(future)
+    runtime.expect("failed to build runtime").block_on(future)
 }
 
 /// One HTTP/2 connection. Clones share it.
@@ -78,10 +77,10 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects to the server on `port` of this machine.
+    /// Connects to `port` on localhost.
     ///
     /// # Errors
-    /// When nobody answers in HTTP/2 there.
+    /// The connection or the HTTP/2 handshake fails.
     pub async fn open(port: u16) -> Result<Self, Failure> {
         Self::open_with_window(port, WINDOW).await
     }
@@ -89,16 +88,16 @@ impl Connection {
     /// Connects to a server on any host.
     ///
     /// # Errors
-    /// When nobody answers in HTTP/2 there.
+    /// The connection or the HTTP/2 handshake fails.
     pub async fn open_at(address: SocketAddr) -> Result<Self, Failure> {
         Self::open_at_with_window(address, WINDOW).await
     }
 
-    /// The same with a window of so many bytes per stream and connection: what the server may send
-    /// before it is read.
+    /// Connects to localhost with a flow control window of `bytes`, which limits how much unread data the
+    /// server can send.
     ///
     /// # Errors
-    /// When nobody answers in HTTP/2 there.
+    /// The connection or the HTTP/2 handshake fails.
     pub async fn open_with_window(port: u16, bytes: u32) -> Result<Self, Failure> {
         let address = (Ipv4Addr::LOCALHOST, port).into();
         Self::open_at_with_window(address, bytes).await
@@ -111,10 +110,10 @@ impl Connection {
         Self::handshake(socket, format!("http://{address}"), bytes).await
     }
 
-    /// Speaks HTTP/2 over a TLS connection to this machine.
+    /// Starts HTTP/2 on an established TLS connection to localhost.
     ///
     /// # Errors
-    /// The server does not answer in HTTP/2.
+    /// The HTTP/2 handshake fails.
     pub async fn over_tls(
         socket: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     ) -> Result<Self, Failure> {
@@ -132,15 +131,15 @@ impl Connection {
             .initial_connection_window_size(bytes);
         builder.max_header_list_size(1 << 20);
         let (sender, connection) = in_time(builder.handshake(socket)).await??;
-        // It ends with the last handle; how it ended is seen by the calls on it.
+        // The task ends when the last handle is dropped. Calls report its errors.
         tokio::spawn(connection);
         Ok(Self { sender, origin })
     }
 
-    /// One request, one answer. `method` is like `etcdserverpb.KV/Range`.
+    /// Makes a unary call to a method such as `etcdserverpb.KV/Range`.
     ///
     /// # Errors
-    /// When the server refuses, or nothing readable comes back.
+    /// The call fails or the response cannot be decoded.
     pub async fn call<A: Message + Default>(
         &self,
         method: &str,
@@ -150,7 +149,7 @@ impl Connection {
         A::decode(bytes).map_err(|error| Failure::Transport(error.to_string()))
     }
 
-    /// Puts a value of so many bytes; the revision of that.
+    /// Puts a value of `bytes` bytes and returns the revision.
     ///
     /// # Errors
     /// See [`Failure`].
@@ -164,10 +163,10 @@ impl Connection {
         Ok(put.header.map_or(0, |header| header.revision))
     }
 
-    /// The same with the bytes of the messages, so that rubbish can be sent and exact bytes seen.
+    /// Makes a unary call with encoded messages, for sending malformed requests or checking exact responses.
     ///
     /// # Errors
-    /// When the server refuses, or not exactly one message comes back.
+    /// The call fails or does not return exactly one message.
     pub async fn call_bytes(&self, method: &str, request: &[u8]) -> Result<Bytes, Failure> {
         let mut stream = self.start(method, &[]).await?;
         stream.send_raw(frame(request), true)?;
@@ -179,10 +178,10 @@ impl Connection {
         }
     }
 
-    /// Opens a stream. `headers` replace or add to the usual ones.
+    /// Starts a call. `headers` are added to the standard ones or override them.
     ///
     /// # Errors
-    /// When the connection takes no more streams.
+    /// The connection accepts no more streams.
     pub async fn start(&self, method: &str, headers: &[(&str, &str)]) -> Result<Stream, Failure> {
         let headers: Vec<_> = headers
             .iter()
@@ -191,10 +190,10 @@ impl Connection {
         self.start_with(method, &headers).await
     }
 
-    /// The same with values that need not be text.
+    /// Starts a call with header values that need not be UTF-8.
     ///
     /// # Errors
-    /// When the connection takes no more streams.
+    /// The connection accepts no more streams.
     pub async fn start_with(
         &self,
         method: &str,
@@ -209,7 +208,7 @@ impl Connection {
             let name = HeaderName::from_bytes(name.as_bytes());
             let value = HeaderValue::from_bytes(value);
             let (Ok(name), Ok(value)) = (name, value) else {
-                return Err(Failure::Transport("not a header".to_owned()));
+                return Err(Failure::Transport("invalid header name or value".to_owned()));
             };
             request.headers_mut().insert(name, value);
         }
@@ -222,10 +221,10 @@ impl Connection {
         })
     }
 
-    /// A stream with a first message, left open for more.
+    /// Starts a call, sends the first message and leaves the stream open.
     ///
     /// # Errors
-    /// When the connection takes no more streams.
+    /// The connection accepts no more streams.
     pub async fn open_stream(&self, method: &str, first: &impl Message) -> Result<Stream, Failure> {
         let mut stream = self.start(method, &[]).await?;
         stream.send(first)?;
@@ -233,7 +232,7 @@ impl Connection {
     }
 }
 
-/// A message with its head, as it travels.
+/// Prepends the gRPC frame header to a message.
 pub fn frame(message: &[u8]) -> Bytes {
     let mut bytes = BytesMut::with_capacity(FRAME_HEAD + message.len());
     bytes.put_u8(0);
@@ -248,7 +247,7 @@ enum Answer {
     Over(Result<(), Failure>),
 }
 
-/// One call: requests out, responses in.
+/// A call in flight.
 pub struct Stream {
     send: SendStream<Bytes>,
     answer: Answer,
@@ -259,36 +258,36 @@ impl Stream {
     /// Sends one message.
     ///
     /// # Errors
-    /// When the stream takes nothing more.
+    /// The stream is closed.
     pub fn send(&mut self, message: &impl Message) -> Result<(), Failure> {
         self.send_raw(frame(&message.encode_to_vec()), false)
     }
 
-    /// Sends bytes as they are, head included; `last` says that nothing follows.
+    /// Sends bytes without adding a frame header. With `last`, half-closes the stream.
     ///
     /// # Errors
-    /// When the stream takes nothing more.
+    /// The stream is closed.
     pub fn send_raw(&mut self, bytes: Bytes, last: bool) -> Result<(), Failure> {
         Ok(self.send.send_data(bytes, last)?)
     }
 
-    /// Says that no request follows.
+    /// Half-closes the stream.
     ///
     /// # Errors
-    /// When the stream is over already.
+    /// The stream is already closed.
     pub fn finish(&mut self) -> Result<(), Failure> {
         self.send_raw(Bytes::new(), true)
     }
 
-    /// Takes the call back.
+    /// Cancels the call.
     pub fn reset(&mut self) {
         self.send.send_reset(h2::Reason::CANCEL);
     }
 
-    /// The next response, or none at a good end.
+    /// Returns the next response, or `None` if the stream ended successfully.
     ///
     /// # Errors
-    /// When the server ends the call with an error, or nothing comes in time.
+    /// The call fails or times out.
     pub async fn next<A: Message + Default>(&mut self) -> Result<Option<A>, Failure> {
         match self.next_bytes().await? {
             None => Ok(None),
@@ -299,15 +298,14 @@ impl Stream {
         }
     }
 
-    /// Bytes of the next response, or none at a good end.
+    /// Returns the next response without decoding it, or `None` if the stream ended successfully.
     ///
     /// # Errors
-    /// When the server ends the call with an error, or nothing comes in time.
+    /// The call fails or times out.
     pub async fn next_bytes(&mut self) -> Result<Option<Bytes>, Failure> {
         in_time(self.next_unlimited()).await?
     }
 
-    /// The same without a limit of time.
     async fn next_unlimited(&mut self) -> Result<Option<Bytes>, Failure> {
         loop {
             if let Some(message) = self.take_buffered() {
@@ -387,6 +385,6 @@ fn decode_percent(text: &[u8]) -> String {
 }
 
 async fn in_time<T>(future: impl Future<Output = T>) -> Result<T, Failure> {
-    let late = || Failure::Transport("no answer in time".to_owned());
+    let late = || Failure::Transport("timed out waiting for a response".to_owned());
     in_machine_time(LIMIT, future).await.ok_or_else(late)
 }

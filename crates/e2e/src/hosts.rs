@@ -1,36 +1,34 @@
-//! A host for each member: network namespaces behind one bridge, where the kernel allows them.
+//! Simulates one host per member with network namespaces on a bridge.
 //!
-//! [`network`](crate::network) breaks what members say to each other from within TCP. Here packets get lost below it,
-//! as on a broken switch: no connection is closed, no handshake is answered, and what was under way is sent again when
-//! the way is open. A host loses its way to another when its neighbour table names a hardware address that nobody has;
-//! that is one direction only, and nobody is told.
+//! Unlike [`network`](crate::network), which proxies TCP, this drops packets like a broken switch:
+//! connections stay open, handshakes go unanswered, and data is retransmitted after healing. Packets are
+//! dropped silently, in one direction, by pointing the sender's neighbor entry at an unused MAC address.
 
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// A hardware address that no host has.
 const NOWHERE: &str = "02:00:00:00:00:01";
-/// Number of the test's own side in the network of the hosts.
+/// Last octet of the test process's address on the bridge.
 const OWN: usize = 254;
 
-/// Hosts that see each other and that the test sees. They vanish with this, with all that runs there.
+/// Hosts that can reach each other and the test process. Dropping this deletes them.
 pub struct Hosts {
-    /// In the names of everything that is made: interfaces and namespaces.
+    /// Prefix of all interface and namespace names.
     mark: String,
-    /// The first three numbers of all addresses.
+    /// The first three octets of all addresses.
     net: String,
     size: usize,
 }
 
 impl Hosts {
-    /// So many hosts, at most 99; none where the machine or its rights do not allow it.
+    /// Creates up to 99 hosts. Returns `None` if network namespaces are unsupported or not permitted.
     pub fn new(size: usize) -> Option<Self> {
-        // What was deleted vanishes a little later, so each has names of its own.
+        // The kernel deletes interfaces asynchronously, so never reuse a name.
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let (pid, count) = (std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
         let number = pid.wrapping_add(count.wrapping_mul(7919));
         let hosts = Self {
-            // Names of interfaces have at most 15 letters.
+            // Interface names are limited to 15 characters.
             mark: format!("kv{}n{}", pid % 100_000, count % 1000),
             net: format!("10.{}.{}", 64 + number / 250 % 64, number % 250),
             size,
@@ -40,14 +38,14 @@ impl Hosts {
 
     fn build(&self) -> bool {
         let (bridge, own) = (self.bridge(), format!("{}.{OWN}/24", self.net));
-        let is_there = ip(&["link", "add", &bridge, "type", "bridge"])
+        let has_bridge = ip(&["link", "add", &bridge, "type", "bridge"])
             && ip(&["address", "add", &own, "dev", &bridge])
             && ip(&["link", "set", &bridge, "up"]);
-        is_there && (0..self.size).all(|place| self.add(place))
+        has_bridge && (0..self.size).all(|index| self.add(index))
     }
 
-    fn add(&self, place: usize) -> bool {
-        let (name, address) = (self.name(place), format!("{}/24", self.address(place)));
+    fn add(&self, index: usize) -> bool {
+        let (name, address) = (self.name(index), format!("{}/24", self.address(index)));
         ip(&["netns", "add", &name])
             && ip(&[
                 "link", "add", &name, "type", "veth", "peer", "name", "eth0", "netns", &name,
@@ -62,13 +60,13 @@ impl Hosts {
         format!("{}b", self.mark)
     }
 
-    fn name(&self, place: usize) -> String {
-        format!("{}x{place}", self.mark)
+    fn name(&self, index: usize) -> String {
+        format!("{}x{index}", self.mark)
     }
 
     /// Address of a host.
-    pub fn address(&self, place: usize) -> String {
-        format!("{}.{}", self.net, place + 1)
+    pub fn address(&self, index: usize) -> String {
+        format!("{}.{}", self.net, index + 1)
     }
 
     /// The address at which the hosts reach the test.
@@ -76,29 +74,29 @@ impl Hosts {
         format!("{}.{OWN}", self.net)
     }
 
-    /// Gives a host a second address, which the kernel does not choose as a source by itself, and returns it.
+    /// Adds and returns a secondary address, which the kernel never picks as the default source.
     ///
     /// # Panics
-    /// When the kernel refuses.
-    pub fn add_address(&self, place: usize) -> String {
-        let address = format!("{}.{}", self.net, place + 101);
-        let (name, network) = (self.name(place), format!("{address}/24"));
+    /// If `ip` fails.
+    pub fn add_address(&self, index: usize) -> String {
+        let address = format!("{}.{}", self.net, index + 101);
+        let (name, network) = (self.name(index), format!("{address}/24"));
         assert!(ip(&[
             "-n", &name, "address", "add", &network, "dev", "eth0"
         ]));
         address
     }
 
-    /// What starts a program on a host: its words, before those of the program.
-    pub fn wrapper(&self, place: usize) -> Vec<String> {
-        let words = ["ip", "netns", "exec", &self.name(place)];
+    /// Returns the command prefix that runs a program on a host.
+    pub fn wrapper(&self, index: usize) -> Vec<String> {
+        let words = ["ip", "netns", "exec", &self.name(index)];
         words.map(str::to_owned).to_vec()
     }
 
-    /// What one host sends to another gets lost from now on.
+    /// Drops all packets from one host to another.
     ///
     /// # Panics
-    /// When the kernel refuses.
+    /// If `ip` fails.
     pub fn lose(&self, from: usize, to: usize) {
         let (name, address) = (self.name(from), self.address(to));
         let entry = [
@@ -114,13 +112,13 @@ impl Hosts {
         assert!(ip(&[&["-n", &name, "neigh"], &entry[..]].concat()));
     }
 
-    /// Everything arrives again.
+    /// Stops dropping packets.
     ///
     /// # Panics
-    /// When the kernel refuses.
+    /// If `ip` fails.
     pub fn heal(&self) {
-        for place in 0..self.size {
-            let name = self.name(place);
+        for index in 0..self.size {
+            let name = self.name(index);
             assert!(ip(&[
                 "-n",
                 &name,
@@ -137,8 +135,8 @@ impl Hosts {
 
 impl Drop for Hosts {
     fn drop(&mut self) {
-        for place in 0..self.size {
-            ip(&["netns", "delete", &self.name(place)]);
+        for index in 0..self.size {
+            ip(&["netns", "delete", &self.name(index)]);
         }
         ip(&["link", "delete", &self.bridge()]);
     }
@@ -157,7 +155,7 @@ mod tests {
 
     use super::*;
 
-    /// Whether a connection from one host to another comes about in so many seconds: a shell opens it.
+    /// Whether a host can connect to the test process within `seconds`.
     fn reaches(hosts: &Hosts, from: usize, port: u16, seconds: &str) -> bool {
         let wrapper = hosts.wrapper(from);
         let script = format!("exec 3<>/dev/tcp/{}.{OWN}/{port}", hosts.net);
@@ -171,13 +169,13 @@ mod tests {
     #[test]
     fn what_is_lost_arrives_again_when_healed() {
         let Some(hosts) = Hosts::new(1) else {
-            eprintln!("no network namespaces here");
+            eprintln!("skipped: network namespaces are unavailable");
             return;
         };
-        let listener = TcpListener::bind((format!("{}.{OWN}", hosts.net), 0)).expect("our side");
-        let port = listener.local_addr().expect("bound").port();
+        let listener = TcpListener::bind((format!("{}.{OWN}", hosts.net), 0)).expect("failed to bind on the bridge");
+        let port = listener.local_addr().expect("socket is bound").port();
         assert!(reaches(&hosts, 0, port, "60"));
-        // The test's own side has the address behind the last host.
+        // This index maps to the test process's address.
         hosts.lose(0, OWN - 1);
         assert!(!reaches(&hosts, 0, port, "1"));
         hosts.heal();

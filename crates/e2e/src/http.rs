@@ -1,14 +1,13 @@
-//! The smallest client for the pages beside the gRPC API.
+//! A minimal HTTP/1.1 client.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
-/// A page may take this long.
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// One answer.
+/// An HTTP response.
 #[derive(Clone, Debug)]
 pub struct Page {
     /// HTTP status.
@@ -22,38 +21,37 @@ pub struct Page {
 /// Fetches a page of the server on `port`.
 ///
 /// # Errors
-/// When nobody listens, or what comes back is not HTTP.
+/// The connection fails or the response is not HTTP.
 pub fn get(port: u16, path: &str) -> io::Result<Page> {
     let text = format!("GET {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n");
     parse(&exchange(port, text.as_bytes())?)
 }
 
-/// Sends bytes and returns everything that comes back until the server closes, or says no more.
+/// Sends raw bytes and reads until the server closes the connection or goes silent.
 ///
 /// # Errors
-/// When nobody listens or nothing at all comes within a minute.
+/// The connection fails or nothing arrives within a minute.
 pub fn exchange(port: u16, bytes: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
     stream.set_read_timeout(Some(LIMIT))?;
     stream.write_all(bytes)?;
-    let mut answer = Vec::new();
-    match stream.read_to_end(&mut answer) {
-        // A server may answer and then reset, because it did not read all of what was sent; or
-        // answer and keep the connection for more.
-        Err(error) if answer.is_empty() && error.kind() != io::ErrorKind::ConnectionReset => {
+    let mut response = Vec::new();
+    match stream.read_to_end(&mut response) {
+        // After responding, a server may reset the connection because of unread data, or keep it open.
+        Err(error) if response.is_empty() && error.kind() != io::ErrorKind::ConnectionReset => {
             Err(error)
         }
-        _ => Ok(answer),
+        _ => Ok(response),
     }
 }
 
-fn parse(answer: &[u8]) -> io::Result<Page> {
-    let bad = || io::Error::new(io::ErrorKind::InvalidData, String::from_utf8_lossy(answer));
-    let end = answer
+fn parse(response: &[u8]) -> io::Result<Page> {
+    let bad = || io::Error::new(io::ErrorKind::InvalidData, String::from_utf8_lossy(response));
+    let end = response
         .windows(4)
         .position(|four| four == b"\r\n\r\n")
         .ok_or_else(bad)?;
-    let head = String::from_utf8_lossy(&answer[..end]).into_owned();
+    let head = String::from_utf8_lossy(&response[..end]).into_owned();
     let mut lines = head.split("\r\n");
     let status = lines
         .next()
@@ -62,7 +60,7 @@ fn parse(answer: &[u8]) -> io::Result<Page> {
         .filter_map(|line| line.split_once(':'))
         .map(|(name, value)| (name.to_ascii_lowercase(), value.trim().to_owned()))
         .collect();
-    let rest = &answer[end + 4..];
+    let rest = &response[end + 4..];
     let chunked = headers
         .get("transfer-encoding")
         .is_some_and(|value| value == "chunked");
@@ -93,7 +91,7 @@ fn join_chunks(mut rest: &[u8]) -> Option<Vec<u8>> {
     }
 }
 
-/// The samples of a metrics page: name with labels, and value.
+/// Parses a metrics page into a map from name (with labels) to value.
 pub fn samples(page: &str) -> BTreeMap<String, f64> {
     page.lines()
         .filter(|line| !line.starts_with('#'))

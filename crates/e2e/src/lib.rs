@@ -1,22 +1,19 @@
-//! What a user sees: real processes on real ports, ours and official etcd's, spoken to by clients
-//! of ours and of other people.
+//! Black-box tests with real processes: Kvorum and official etcd, with our own and third-party clients.
 //!
-//! A test here knows the product only from outside. The same check runs on an official release
-//! first, which proves the check, and then on ours, which proves the product: see
-//! [`on_each_server!`](crate::on_each_server). Where the peers come from is told in
-//! `cargo xtask peers`; a peer that is not there makes the test a skip, written to
-//! `target/skips.log` with its name and reason.
+//! Checks run against an official release, which validates the check, and against Kvorum; see
+//! [`on_each_server!`](crate::on_each_server). `cargo xtask peers` installs the third-party programs. If one
+//! is missing, the test is skipped and the reason is written to `target/skips.log`.
 //!
-//! | environment | meaning |
+//! | variable | meaning |
 //! |---|---|
-//! | `KVORUM_ETCD` | path of our server; unset: `cargo build` makes it |
-//! | `KVORUM_ETCDCTL` | path of our etcdctl; unset: `cargo build` makes it |
-//! | `KVORUM_ETCDUTL` | path of our etcdutl; unset: `cargo build` makes it |
-//! | `KVORUM_BENCH` | path of our load generator; unset: `cargo build` makes it |
-//! | `KVORUM_E2E_KILLS` | how often the crash test kills the server in each way; unset: [`recorder::KILLS`] times |
-//! | `KVORUM_E2E_FAULTS` | how often each fault of a cluster strikes; unset: once. With 2 or more official members are hurt as well |
-//! | `KVORUM_E2E_SEEDS` | how many random histories run against the oracle |
-//! | `KVORUM_E2E_SEED` | the one history to run again |
+//! | `KVORUM_ETCD` | path of our server; built if unset |
+//! | `KVORUM_ETCDCTL` | path of our etcdctl; built if unset |
+//! | `KVORUM_ETCDUTL` | path of our etcdutl; built if unset |
+//! | `KVORUM_BENCH` | path of our load generator; built if unset |
+//! | `KVORUM_E2E_KILLS` | kills per crash scenario; default [`recorder::KILLS`] |
+//! | `KVORUM_E2E_FAULTS` | repetitions of each cluster fault; default 1. With 2 or more, official members are tested too |
+//! | `KVORUM_E2E_SEEDS` | number of random histories to compare with etcd |
+//! | `KVORUM_E2E_SEED` | seed of a single history to rerun |
 
 pub mod certificates;
 pub mod cluster;

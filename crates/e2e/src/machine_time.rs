@@ -1,8 +1,7 @@
-//! Time in which this machine ran.
+//! Timeouts that ignore stalls of the whole machine.
 //!
-//! A limit on how long a process takes is a promise about the process. Where the whole machine stands still for seconds,
-//! as a virtual one does whose host is busy, or is so busy that nobody gets on, the clock on the wall goes on alone. So
-//! a thread takes one short step after the other, and what a step takes longer than it should does not count.
+//! A paused VM or an overloaded host lets wall-clock time pass while the process under test cannot run. To
+//! avoid spurious timeouts, time is measured in short sleeps, and oversleeping is not counted.
 
 use std::future::Future;
 use std::pin::pin;
@@ -13,15 +12,15 @@ use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
 
-/// How long a step should take.
+/// Length of one sleep.
 const STEP: Duration = Duration::from_millis(10);
-/// What a step counts at most: some lateness is that of any machine.
+/// The most that one sleep counts for. Allows for normal scheduling jitter.
 const STEP_MAX: Duration = Duration::from_millis(15);
 
-/// A step of a long wait, of which many may go on at once: a standstill counts as one.
+/// A coarser step for timeouts, since many run concurrently. A stall counts as one step.
 const WAIT_STEP: Duration = Duration::from_secs(1);
 
-/// Waits for a future. None when it is not ready within `limit` of such time, to a second.
+/// Returns `None` if the future is not ready within `limit`, accurate to a second.
 pub(crate) async fn in_machine_time<T>(
     limit: Duration,
     future: impl Future<Output = T>,
@@ -35,7 +34,7 @@ pub(crate) async fn in_machine_time<T>(
     None
 }
 
-/// The steps of a wait that lasts at most so long. Each begins when the one before is over, however late that is.
+/// Splits a timeout into consecutive waits, so that a stall uses up only one of them.
 pub(crate) fn wait_steps(limit: Duration) -> impl Iterator<Item = Duration> {
     let mut left = limit;
     std::iter::from_fn(move || {
@@ -45,7 +44,7 @@ pub(crate) fn wait_steps(limit: Duration) -> impl Iterator<Item = Duration> {
     })
 }
 
-/// A clock that stands still when the machine does.
+/// A stopwatch that does not advance while the machine is stalled.
 pub struct MachineTime {
     ran_micros: Arc<AtomicU64>,
     is_over: Arc<AtomicBool>,
@@ -70,7 +69,7 @@ impl MachineTime {
         clock
     }
 
-    /// How long the machine ran since then, to a step.
+    /// Time since the start, excluding stalls. Accurate to one step.
     pub fn elapsed(&self) -> Duration {
         Duration::from_micros(self.ran_micros.load(Ordering::Relaxed))
     }
@@ -82,7 +81,6 @@ impl Drop for MachineTime {
     }
 }
 
-/// What a step that took so long counts.
 fn counted(took: Duration) -> Duration {
     took.min(STEP_MAX)
 }
@@ -110,7 +108,7 @@ mod tests {
 
     #[test]
     fn a_standstill_during_a_wait_counts_as_one_step() {
-        // The thread stands still for as long as the limit, which is one step, and what it waits for comes in the other.
+        // The stall lasts the whole timeout but uses only the first step. The future completes in the second.
         let ready = async {
             thread::sleep(2 * WAIT_STEP);
             tokio::time::sleep(WAIT_STEP / 2).await;

@@ -1,7 +1,7 @@
-//! A name server that knows a few SRV records, and programs that ask it.
+//! A DNS server with SRV records for discovery tests.
 //!
-//! A name server has one port everywhere, and the file that names it is the machine's. So each
-//! program gets a view of the file system of its own, in which that file is another one.
+//! Resolvers always use port 53 and `/etc/resolv.conf`, so each program runs in a mount namespace in which
+//! that file is replaced.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -13,33 +13,29 @@ use std::thread;
 
 use crate::peers::skip;
 
-/// Number of the record type for an address.
+/// DNS record types.
 const A: u8 = 1;
-/// Number of the record type for another name.
 const CNAME: u8 = 5;
-/// Number of the record type SRV.
 const SRV: u8 = 33;
-/// Bytes of the head of a question or answer.
 const HEAD_BYTES: usize = 12;
 
-/// What a name server knows, and what else programs are told about names.
+/// The records to serve and the resolver configuration for programs under test.
 #[derive(Default)]
 pub struct NameServer {
-    /// Names of services, and the ports of this machine that they lead to.
+    /// SRV names and their ports on localhost.
     pub services: Vec<(String, Vec<u16>)>,
-    /// Names that stand for those of services.
+    /// CNAME records: alias and SRV name.
     pub aliases: Vec<(String, String)>,
-    /// Whether answers about services come by TCP only, as those that are too long for UDP.
+    /// Whether SRV responses over UDP are truncated, forcing a retry over TCP.
     pub is_long: bool,
-    /// Lines of `resolv.conf` that stand before the one with the address of the server.
+    /// Lines to put before the `nameserver` line in `resolv.conf`.
     pub configuration: &'static str,
 }
 
-/// The words before a program's own that have it ask a name server of ours for these SRV records: see
-/// [`NameServer::start`].
+/// Shorthand for [`NameServer::start`] with only SRV records.
 ///
 /// # Panics
-/// When the folder cannot be written.
+/// If the folder cannot be written.
 pub fn start(
     test: &str,
     address: &str,
@@ -54,14 +50,13 @@ pub fn start(
 }
 
 impl NameServer {
-    /// The words before a program's own that have it ask this server, which ends with the process. None, which is
-    /// then on record as a skip of `test`, where the machine does not allow it.
+    /// Starts the server, which runs until the process exits, and returns a command prefix that makes a
+    /// program use it. Records a skip of `test` and returns `None` if privileges are missing.
     ///
-    /// `address` is one of this machine that no other test uses. Where another run of the same test has it, the
-    /// server takes another one.
+    /// `address` is a loopback address unique to the test. If a concurrent run has it, another one is used.
     ///
     /// # Panics
-    /// When the folder cannot be written.
+    /// If the folder cannot be written.
     #[must_use]
     pub fn start(self, test: &str, address: &str, folder: &Path) -> Option<Vec<String>> {
         let allowed = Command::new("unshare").args(["--mount", "true"]).status();
@@ -72,7 +67,7 @@ impl NameServer {
         };
         let file = folder.join("resolv.conf");
         let text = format!("{}nameserver {address}\n", self.configuration);
-        fs::write(&file, text).expect("a file");
+        fs::write(&file, text).expect("failed to write resolv.conf");
         let this = Arc::new(self);
         let by_tcp = Arc::clone(&this);
         thread::spawn(move || this.serve(&udp));
@@ -84,10 +79,10 @@ impl NameServer {
     }
 
     fn serve(&self, socket: &UdpSocket) {
-        let mut question = [0; 512];
-        while let Ok((length, from)) = socket.recv_from(&mut question) {
-            if let Some(answer) = self.answer(&question[..length], self.is_long) {
-                let _ = socket.send_to(&answer, from);
+        let mut query = [0; 512];
+        while let Ok((length, from)) = socket.recv_from(&mut query) {
+            if let Some(response) = self.answer(&query[..length], self.is_long) {
+                let _ = socket.send_to(&response, from);
             }
         }
     }
@@ -95,29 +90,28 @@ impl NameServer {
     fn serve_by_tcp(&self, listener: &TcpListener) {
         for mut stream in listener.incoming().flatten() {
             let mut length = [0; 2];
-            let mut question = [0; 512];
-            let answer = stream.read_exact(&mut length).ok().and_then(|()| {
-                let question = question.get_mut(..u16::from_be_bytes(length).into())?;
-                stream.read_exact(question).ok()?;
-                self.answer(question, false)
+            let mut query = [0; 512];
+            let response = stream.read_exact(&mut length).ok().and_then(|()| {
+                let query = query.get_mut(..u16::from_be_bytes(length).into())?;
+                stream.read_exact(query).ok()?;
+                self.answer(query, false)
             });
-            if let Some(answer) = answer {
-                let length = (answer.len() as u16).to_be_bytes();
-                let _ = stream.write_all(&[&length, &answer[..]].concat());
+            if let Some(response) = response {
+                let length = (response.len() as u16).to_be_bytes();
+                let _ = stream.write_all(&[&length, &response[..]].concat());
             }
         }
     }
 
-    /// Answers questions for services and for the address of `localhost`. An answer that is cut says only that there
-    /// is more.
-    fn answer(&self, question: &[u8], is_cut: bool) -> Option<Vec<u8>> {
-        let (name, kind, end) = asked(question)?;
+    /// Handles SRV queries and A queries for `localhost`. A truncated response has no records.
+    fn answer(&self, query: &[u8], truncate: bool) -> Option<Vec<u8>> {
+        let (name, kind, end) = asked(query)?;
         let alias = self.aliases.iter().find(|(alias, _)| *alias == name);
         let service = alias.map_or(&name, |(_, service)| service);
         let mut services = self.services.iter();
         let ports = services.find(|(known, _)| kind == SRV && known == service);
         let mut entries = Vec::new();
-        // Where the name stands that the records are about.
+        // Offset of the records' owner name.
         let mut owner = HEAD_BYTES;
         if let (Some(_), Some(_)) = (alias, ports) {
             let target = encoded(service);
@@ -138,13 +132,13 @@ impl NameServer {
             entries.push(vec![0xc0, 12, 0, A, 0, 1, 0, 0, 0, 60, 0, 4, 127, 0, 0, 1]);
         }
         let is_known = is_local || !entries.is_empty();
-        let is_cut = is_cut && ports.is_some();
-        if is_cut {
+        let truncate = truncate && ports.is_some();
+        if truncate {
             entries.clear();
         }
-        // What follows the question (an extension of the client) is left out.
-        let mut answer = question[..end].to_vec();
-        answer[2] = if is_cut { 0x83 } else { 0x81 };
+        // Omit the client's EDNS record.
+        let mut answer = query[..end].to_vec();
+        answer[2] = if truncate { 0x83 } else { 0x81 };
         answer[3] = if is_known { 0x80 } else { 0x83 };
         answer[6..HEAD_BYTES].copy_from_slice(&[0, entries.len() as u8, 0, 0, 0, 0]);
         answer.extend(entries.concat());
@@ -152,7 +146,7 @@ impl NameServer {
     }
 }
 
-/// Port 53 of this address, or of another one of this machine that nobody uses.
+/// Falls back to another loopback address if this one is in use.
 fn bind(address: &str) -> Option<(String, UdpSocket, TcpListener)> {
     let group = std::process::id() % 256;
     let others = (1..255).map(|host| format!("127.53.{group}.{host}"));
@@ -164,7 +158,6 @@ fn bind(address: &str) -> Option<(String, UdpSocket, TcpListener)> {
     })
 }
 
-/// A name as it stands in questions and answers.
 fn encoded(name: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
     for label in name.split('.') {
@@ -175,20 +168,20 @@ fn encoded(name: &str) -> Vec<u8> {
     bytes
 }
 
-/// The name in lower case and the record type that a question is about, and where it ends.
-fn asked(question: &[u8]) -> Option<(String, u8, usize)> {
+/// Returns the lowercase name, the record type and the end offset of the question section.
+fn asked(query: &[u8]) -> Option<(String, u8, usize)> {
     let mut labels = Vec::new();
     let mut at = HEAD_BYTES;
     loop {
-        let length = usize::from(*question.get(at)?);
+        let length = usize::from(*query.get(at)?);
         if length == 0 {
             break;
         }
-        let label = question.get(at + 1..at + 1 + length)?;
+        let label = query.get(at + 1..at + 1 + length)?;
         labels.push(String::from_utf8_lossy(label).to_lowercase());
         at += 1 + length;
     }
     let end = at + 5;
-    let kind = *question.get(at + 2)?;
-    (question.len() >= end).then(|| (labels.join("."), kind, end))
+    let kind = *query.get(at + 2)?;
+    (query.len() >= end).then(|| (labels.join("."), kind, end))
 }

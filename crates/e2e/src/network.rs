@@ -1,15 +1,13 @@
-//! The network between members, where a test can break it.
+//! A TCP proxy between members that injects network faults.
 //!
-//! Each member tells its peers a port of this forwarder instead of its own. Who dialed is found out from the kernel
-//! (which process owns the other end of the connection), so nothing of the peer protocol is known here and every
-//! connection belongs to two members. What one says to another goes along a [`Path`], one for each direction, so a cut
-//! can be one-way: bytes that one side sends wait while the other side's arrive.
+//! Each member advertises a proxy port instead of its own. The dialing member is identified by asking the
+//! kernel which process owns the socket, so the proxy need not understand the peer protocol. Each direction
+//! has its own [`Path`], so partitions can be one-way.
 //!
-//! What is carried is TCP, so a byte is never lost within a connection and never overtakes one of the same connection.
-//! Loss is a pause or a connection that breaks with everything under way; reordering is one connection that is later
-//! than another between the same members (each pair has several). A new connection needs both directions, as its
-//! handshake does; until then the dialer has a connection that says nothing. Bytes that wait are not given up when the
-//! dialer has: they arrive after the cut, as late as that is.
+//! TCP never loses or reorders bytes within a connection. Loss is therefore modeled as a stall or a reset,
+//! and reordering as different delays on the connections between two members. Like a handshake, a new
+//! connection needs both directions; until then the dialer sees silence. Stalled bytes are delivered after
+//! healing, even if the sender has given up.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -32,42 +30,41 @@ use crate::cluster::{Cluster, Residents};
 use crate::dice::Dice;
 use crate::socket_inode;
 
-/// Bytes that are taken from a socket at once.
+/// Read buffer size.
 const CHUNK_BYTES: usize = 64 << 10;
-/// Chunks of one direction that may be under way; the sender's socket fills up when there are more.
+/// Chunks in flight per direction before the sender gets backpressure.
 const CHUNKS_MAX: usize = 64;
-/// A process may have been started and not be on the list yet: pause before the next look, and how many looks.
+/// A member may dial before its PID is registered, so lookups are retried.
 const LOOK_AGAIN: Duration = Duration::from_millis(2);
 const LOOKS_MAX: u32 = 100;
 /// Connections whose dialer is looked up at the same time. Without a bound, a busy machine collapses: slow lookups make
 /// members give up and dial again.
 const LOOKUPS_AT_ONCE: usize = 8;
 
-/// What happens to bytes on their way from one member to another.
+/// Faults injected in one direction between two members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Path {
-    /// Nothing gets through; it waits.
+    /// Data is held back until the link is healed.
     pub is_cut: bool,
-    /// Every chunk takes so long at least.
+    /// Minimum delay per chunk.
     pub delay: Duration,
-    /// And up to so much longer, each by chance.
+    /// Maximum random extra delay per chunk.
     pub jitter: Duration,
-    /// One chunk of so many breaks its connection instead; 0 is none.
+    /// Each chunk resets the connection with probability 1/N. 0 disables resets.
     pub broken_one_in: u64,
 }
 
-/// State of all paths.
 #[derive(Clone, Debug, Default)]
 struct Paths {
-    /// Those that are not as the default.
+    /// Links without an entry are healthy.
     special: BTreeMap<(usize, usize), Path>,
-    /// Goes up when every connection is to break.
+    /// Incremented to reset all connections.
     breaks: u64,
 }
 
 impl Paths {
-    fn of(&self, way: Way) -> Path {
-        let path = self.special.get(&(way.from, way.to));
+    fn of(&self, direction: Way) -> Path {
+        let path = self.special.get(&(direction.from, direction.to));
         path.copied().unwrap_or_default()
     }
 }
@@ -88,7 +85,7 @@ impl Way {
     }
 }
 
-/// The network of one cluster.
+/// Proxies all peer traffic of one cluster.
 pub struct Network {
     paths: watch::Sender<Paths>,
     size: usize,
@@ -97,18 +94,18 @@ pub struct Network {
 }
 
 impl Network {
-    /// Comes between the members of a cluster none of which was ever started.
+    /// Routes the cluster's peer traffic through the proxy. Call it before starting any member.
     ///
     /// # Panics
-    /// When there are no ports or threads to be had.
+    /// If ports or threads cannot be allocated.
     pub fn between(cluster: &mut Cluster, seed: u64) -> Self {
         let network = Self::new(cluster.size());
-        for place in 0..cluster.size() {
-            let target = cluster.peer_port(place);
-            let residents = cluster.residents();
-            let who = move |dialer, door| resident(dialer, door, &residents);
-            let port = network.listen(place, target, seed, who);
-            cluster.advertise(place, port);
+        for index in 0..cluster.size() {
+            let target = cluster.peer_port(index);
+            let pids = cluster.residents();
+            let identify_dialer = move |dialer, proxy_address| resident(dialer, proxy_address, &pids);
+            let port = network.listen(index, target, seed, identify_dialer);
+            cluster.advertise(index, port);
         }
         network
     }
@@ -124,99 +121,99 @@ impl Network {
             paths: watch::Sender::new(Paths::default()),
             size,
             broken: Arc::default(),
-            runtime: runtime.expect("a thread"),
+            runtime: runtime.expect("failed to build runtime"),
         }
     }
 
-    /// Takes connections for a member in its place; the port.
+    /// Proxies connections to a member's `target` port. Returns the proxy's port.
     fn listen(
         &self,
-        place: usize,
+        index: usize,
         target: u16,
         seed: u64,
-        who: impl Fn(SocketAddr, SocketAddr) -> Option<usize> + Send + Sync + 'static,
+        identify_dialer: impl Fn(SocketAddr, SocketAddr) -> Option<usize> + Send + Sync + 'static,
     ) -> u16 {
         let listener = self.runtime.block_on(TcpListener::bind("127.0.0.1:0"));
-        let listener = listener.expect("a free port");
-        let door = listener.local_addr().expect("it is bound");
+        let listener = listener.expect("failed to bind");
+        let proxy_address = listener.local_addr().expect("socket is bound");
         let paths = self.paths.subscribe();
         let broken = Arc::clone(&self.broken);
-        let who = Arc::new(who);
+        let identify_dialer = Arc::new(identify_dialer);
         self.runtime.spawn(async move {
-            let mut dice = Dice::new(seed.wrapping_add(place as u64));
+            let mut rng = Dice::new(seed.wrapping_add(index as u64));
             while let Ok((socket, dialer)) = listener.accept().await {
-                let (who, dice) = (Arc::clone(&who), Dice::new(dice.throw()));
+                let (identify_dialer, rng) = (Arc::clone(&identify_dialer), Dice::new(rng.throw()));
                 let (paths, broken) = (paths.clone(), Arc::clone(&broken));
                 tokio::spawn(async move {
-                    // Reading the kernel's tables takes its time, in which nothing else may wait.
-                    let from = spawn_blocking(move || who(dialer, door)).await;
+                    // The lookup reads `/proc` and must not block the runtime.
+                    let from = spawn_blocking(move || identify_dialer(dialer, proxy_address)).await;
                     if let Ok(Some(from)) = from {
-                        let way = Way { from, to: place };
-                        carry(socket, target, way, paths, dice, broken).await;
+                        let direction = Way { from, to: index };
+                        carry(socket, target, direction, paths, rng, broken).await;
                     }
                 });
             }
         });
-        door.port()
+        proxy_address.port()
     }
 
-    /// How bytes get from one member to another from now on.
-    pub fn set(&self, from: usize, to: usize, path: Path) {
+    /// Sets the faults for one direction between two members.
+    pub fn set(&self, from: usize, to: usize, faults: Path) {
         self.paths.send_modify(|paths| {
-            paths.special.insert((from, to), path);
+            paths.special.insert((from, to), faults);
         });
     }
 
-    fn set_where(&self, path: Path, concerns: impl Fn(Way) -> bool) {
+    fn set_where(&self, faults: Path, is_affected: impl Fn(Way) -> bool) {
         for from in 0..self.size {
             for to in (0..self.size).filter(|&to| to != from) {
-                if concerns(Way { from, to }) {
-                    self.set(from, to, path);
+                if is_affected(Way { from, to }) {
+                    self.set(from, to, faults);
                 }
             }
         }
     }
 
     /// Cuts these members off from all others, not from each other.
-    pub fn isolate(&self, places: &[usize]) {
-        self.set_where(CUT, |way| {
-            places.contains(&way.from) != places.contains(&way.to)
+    pub fn isolate(&self, indexes: &[usize]) {
+        self.set_where(CUT, |direction| {
+            indexes.contains(&direction.from) != indexes.contains(&direction.to)
         });
     }
 
-    /// These two do not reach each other; both reach all others.
+    /// Cuts both directions between two members. Their other links stay up.
     pub fn sever(&self, one: usize, other: usize) {
-        self.set_where(CUT, |way| {
-            [(one, other), (other, one)].contains(&(way.from, way.to))
+        self.set_where(CUT, |direction| {
+            [(one, other), (other, one)].contains(&(direction.from, direction.to))
         });
     }
 
-    /// What this member says reaches nobody; it hears all.
-    pub fn silence(&self, place: usize) {
-        self.set_where(CUT, |way| way.from == place);
+    /// Blocks everything that the member sends. It still receives.
+    pub fn silence(&self, index: usize) {
+        self.set_where(CUT, |direction| direction.from == index);
     }
 
-    /// What others say does not reach this member; they hear it.
-    pub fn deafen(&self, place: usize) {
-        self.set_where(CUT, |way| way.to == place);
+    /// Blocks everything sent to the member. It can still send.
+    pub fn deafen(&self, index: usize) {
+        self.set_where(CUT, |direction| direction.to == index);
     }
 
-    /// All paths become like this.
-    pub fn set_all(&self, path: Path) {
-        self.set_where(path, |_| true);
+    /// Sets the same faults on all links.
+    pub fn set_all(&self, faults: Path) {
+        self.set_where(faults, |_| true);
     }
 
-    /// All paths are as they should be. Connections stay, with everything that waits in them.
+    /// Removes all faults. Connections stay open and stalled data is delivered.
     pub fn heal(&self) {
         self.paths.send_modify(|paths| paths.special.clear());
     }
 
-    /// Breaks every connection, with what is under way.
+    /// Resets all connections, dropping data in flight.
     pub fn break_all(&self) {
         self.paths.send_modify(|paths| paths.breaks += 1);
     }
 
-    /// Connections broken so far.
+    /// The number of connections reset so far.
     pub fn broken(&self) -> u64 {
         self.broken.load(Ordering::Relaxed)
     }
@@ -229,59 +226,57 @@ const CUT: Path = Path {
     broken_one_in: 0,
 };
 
-/// Repeats a lookup for a while.
-fn find(who: impl Fn() -> Option<usize>) -> Option<usize> {
+fn find(lookup: impl Fn() -> Option<usize>) -> Option<usize> {
     (0..LOOKS_MAX).find_map(|_| {
-        who().or_else(|| {
+        lookup().or_else(|| {
             thread::sleep(LOOK_AGAIN);
             None
         })
     })
 }
 
-/// Which member's process owns the dialer's end of a connection through this door.
-fn resident(dialer: SocketAddr, door: SocketAddr, residents: &Residents) -> Option<usize> {
-    let link = format!("socket:[{}]", socket_inode::find(dialer, door)?);
+/// Returns the index of the member whose process owns the dialing socket.
+fn resident(dialer: SocketAddr, proxy_address: SocketAddr, pids: &Residents) -> Option<usize> {
+    let link = format!("socket:[{}]", socket_inode::find(dialer, proxy_address)?);
     let owns = |pid: u32| {
         let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
         let mut links = descriptors.filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
         links.find(|found| found.as_os_str() == link.as_str())
     };
     find(|| {
-        let residents = residents.lock().expect("nobody panics with it").clone();
-        let found = residents.iter().find(|(_, pid)| owns(**pid).is_some());
-        found.map(|(place, _)| *place)
+        let pids = pids.lock().expect("mutex poisoned").clone();
+        let found = pids.iter().find(|(_, pid)| owns(**pid).is_some());
+        found.map(|(index, _)| *index)
     })
 }
 
-/// One connection, from the first byte to the last.
 async fn carry(
-    mut near: TcpStream,
+    mut inbound: TcpStream,
     target: u16,
-    way: Way,
+    direction: Way,
     mut paths: watch::Receiver<Paths>,
-    mut dice: Dice,
+    mut rng: Dice,
     broken: Arc<AtomicU64>,
 ) {
     let breaks = paths.borrow().breaks;
-    let both_open = |paths: &Paths| !paths.of(way).is_cut && !paths.of(way.back()).is_cut;
+    let both_open = |paths: &Paths| !paths.of(direction).is_cut && !paths.of(direction.back()).is_cut;
     let Ok(_) = paths.wait_for(both_open).await else {
         return;
     };
-    let Ok(mut far) = TcpStream::connect(("127.0.0.1", target)).await else {
+    let Ok(mut outbound) = TcpStream::connect(("127.0.0.1", target)).await else {
         return;
     };
-    let _ = (near.set_nodelay(true), far.set_nodelay(true));
-    let (there, back) = (paths.clone(), paths.clone());
-    let others = Dice::new(dice.throw());
+    let _ = (inbound.set_nodelay(true), outbound.set_nodelay(true));
+    let (forward_paths, back) = (paths.clone(), paths.clone());
+    let reverse_rng = Dice::new(rng.throw());
     let ended = {
-        let (near_reader, near_writer) = near.split();
-        let (far_reader, far_writer) = far.split();
+        let (near_reader, near_writer) = inbound.split();
+        let (far_reader, far_writer) = outbound.split();
         tokio::select! {
             ended = async {
                 tokio::try_join!(
-                    pump(near_reader, far_writer, way, there, dice),
-                    pump(far_reader, near_writer, way.back(), back, others),
+                    pump(near_reader, far_writer, direction, forward_paths, rng),
+                    pump(far_reader, near_writer, direction.back(), back, reverse_rng),
                 )
             } => ended.map(|_| ()),
             _ = paths.wait_for(|paths| paths.breaks != breaks) => Err(io::ErrorKind::ConnectionReset.into()),
@@ -289,42 +284,41 @@ async fn carry(
     };
     if ended.is_err() {
         broken.fetch_add(1, Ordering::Relaxed);
-        let _ = (near.set_zero_linger(), far.set_zero_linger());
+        let _ = (inbound.set_zero_linger(), outbound.set_zero_linger());
     }
 }
 
-/// One direction of a connection.
 async fn pump(
     mut source: impl AsyncRead + Unpin,
     mut sink: impl AsyncWrite + Unpin,
-    way: Way,
+    direction: Way,
     mut paths: watch::Receiver<Paths>,
-    mut dice: Dice,
+    mut rng: Dice,
 ) -> io::Result<()> {
-    let (sender, mut under_way) = mpsc::channel::<(Instant, Bytes)>(CHUNKS_MAX);
-    let now = paths.clone();
-    let take = async move {
+    let (sender, mut in_flight) = mpsc::channel::<(Instant, Bytes)>(CHUNKS_MAX);
+    let current = paths.clone();
+    let reading = async move {
         let mut buffer = vec![0; CHUNK_BYTES];
         let mut due = Instant::now();
         loop {
             let length = source.read(&mut buffer).await?;
-            let path = now.borrow().of(way);
-            if path.broken_one_in != 0 && dice.once_in(path.broken_one_in) {
+            let path = current.borrow().of(direction);
+            if path.broken_one_in != 0 && rng.once_in(path.broken_one_in) {
                 return Err(io::ErrorKind::ConnectionReset.into());
             }
-            let jitter = path.jitter.mul_f64(dice.below(1000) as f64 / 1000.0);
+            let jitter = path.jitter.mul_f64(rng.below(1000) as f64 / 1000.0);
             due = due.max(Instant::now() + path.delay + jitter);
             let chunk = Bytes::copy_from_slice(&buffer[..length]);
-            // The end of the stream travels as an empty chunk, no faster than bytes do.
+            // EOF is queued as an empty chunk, so that it is delayed like data.
             if sender.send((due, chunk)).await.is_err() || length == 0 {
                 return io::Result::Ok(());
             }
         }
     };
-    let give = async move {
-        while let Some((due, chunk)) = under_way.recv().await {
+    let writing = async move {
+        while let Some((due, chunk)) = in_flight.recv().await {
             sleep_until(due).await;
-            let open = paths.wait_for(|paths| !paths.of(way).is_cut).await;
+            let open = paths.wait_for(|paths| !paths.of(direction).is_cut).await;
             open.map_err(|_| io::ErrorKind::ConnectionAborted)?;
             match chunk.is_empty() {
                 true => sink.shutdown().await?,
@@ -333,7 +327,7 @@ async fn pump(
         }
         io::Result::Ok(())
     };
-    tokio::try_join!(take, give).map(|_| ())
+    tokio::try_join!(reading, writing).map(|_| ())
 }
 
 #[cfg(test)]
@@ -344,38 +338,38 @@ mod tests {
 
     use super::*;
 
-    /// Long enough for a byte on this machine, and short enough for a test that expects none.
+    /// How long to wait before concluding that nothing arrives.
     const SILENCE: Duration = Duration::from_millis(50);
     const LIMIT: Duration = Duration::from_secs(60);
 
-    /// Member 0 dials member 1: both ends of the connection.
+    /// Connects member 0 to member 1 and returns both ends.
     fn connection(network: &Network) -> (TcpStream, TcpStream) {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let target = listener.local_addr().expect("bound").port();
+        let listener = TcpListener::bind("127.0.0.1:0").expect("failed to bind");
+        let target = listener.local_addr().expect("socket is bound").port();
         let port = network.listen(1, target, 7, |_, _| Some(0));
-        let near = TcpStream::connect(("127.0.0.1", port)).expect("the forwarder listens");
-        let (far, _) = listener.accept().expect("it is passed on");
+        let near = TcpStream::connect(("127.0.0.1", port)).expect("failed to connect to the proxy");
+        let (far, _) = listener.accept().expect("proxy should forward the connection");
         for end in [&near, &far] {
-            end.set_read_timeout(Some(LIMIT)).expect("a timeout");
+            end.set_read_timeout(Some(LIMIT)).expect("failed to set timeout");
         }
         (near, far)
     }
 
     fn passes(from: &mut TcpStream, to: &mut TcpStream) {
-        from.write_all(b"x").expect("the connection lives");
+        from.write_all(b"x").expect("connection should be open");
         let mut byte = [0];
-        to.read_exact(&mut byte).expect("it arrives");
+        to.read_exact(&mut byte).expect("byte should arrive");
         assert_eq!(&byte, b"x");
     }
 
     fn is_silent(end: &mut TcpStream) {
-        end.set_read_timeout(Some(SILENCE)).expect("a timeout");
-        let error = end.read(&mut [0]).expect_err("nothing arrives");
+        end.set_read_timeout(Some(SILENCE)).expect("failed to set timeout");
+        let error = end.read(&mut [0]).expect_err("read should time out");
         assert!(matches!(
             error.kind(),
             ErrorKind::WouldBlock | ErrorKind::TimedOut
         ));
-        end.set_read_timeout(Some(LIMIT)).expect("a timeout");
+        end.set_read_timeout(Some(LIMIT)).expect("failed to set timeout");
     }
 
     #[test]
@@ -384,12 +378,12 @@ mod tests {
         let (mut near, mut far) = connection(&network);
         passes(&mut near, &mut far);
         network.silence(0);
-        near.write_all(b"late").expect("the sender knows nothing");
+        near.write_all(b"late").expect("write should be buffered");
         is_silent(&mut far);
         passes(&mut far, &mut near);
         network.heal();
         let mut late = [0; 4];
-        far.read_exact(&mut late).expect("it arrives after all");
+        far.read_exact(&mut late).expect("data should arrive after healing");
         assert_eq!(&late, b"late");
     }
 
@@ -400,7 +394,7 @@ mod tests {
         passes(&mut near, &mut far);
         network.break_all();
         for end in [&mut near, &mut far] {
-            let error = end.read(&mut [0]).expect_err("no orderly end");
+            let error = end.read(&mut [0]).expect_err("connection should be reset");
             assert_eq!(error.kind(), ErrorKind::ConnectionReset);
         }
         assert_eq!(network.broken(), 1);
@@ -416,8 +410,8 @@ mod tests {
         };
         network.set(1, 0, path);
         passes(&mut near, &mut far);
-        far.write_all(b"lost").expect("the sender knows nothing");
-        let error = near.read(&mut [0]).expect_err("it never arrives");
+        far.write_all(b"lost").expect("write should be buffered");
+        let error = near.read(&mut [0]).expect_err("connection should be reset");
         assert_eq!(error.kind(), ErrorKind::ConnectionReset);
     }
 
@@ -426,21 +420,21 @@ mod tests {
         let network = Network::new(2);
         let (near, mut far) = connection(&network);
         drop(near);
-        assert_eq!(far.read(&mut [0]).expect("an orderly end"), 0);
+        assert_eq!(far.read(&mut [0]).expect("read should return EOF"), 0);
     }
 
     #[test]
     fn the_owner_of_a_connection_is_found() {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let door = listener.local_addr().expect("bound");
-        let near = TcpStream::connect(door).expect("it listens");
+        let listener = TcpListener::bind("127.0.0.1:0").expect("failed to bind");
+        let proxy_address = listener.local_addr().expect("socket is bound");
+        let near = TcpStream::connect(proxy_address).expect("failed to connect");
         let near = near.local_addr().expect("connected");
         let own = Residents::new(Mutex::new([(4, std::process::id())].into()));
-        assert_eq!(resident(near, door, &own), Some(4));
-        // The same port may lead elsewhere, too, and be another's there.
-        let elsewhere = SocketAddr::new(door.ip(), 1);
+        assert_eq!(resident(near, proxy_address, &own), Some(4));
+        // The same source port with another destination is a different socket.
+        let elsewhere = SocketAddr::new(proxy_address.ip(), 1);
         assert_eq!(resident(near, elsewhere, &own), None);
         let nobody = Residents::default();
-        assert_eq!(resident(near, door, &nobody), None);
+        assert_eq!(resident(near, proxy_address, &nobody), None);
     }
 }

@@ -1,4 +1,4 @@
-//! Data of official servers, with something of everything that a directory can hold.
+//! Test data that covers everything an etcd data directory can contain.
 
 use std::fs::{self, OpenOptions};
 use std::io::{Seek as _, SeekFrom, Write as _};
@@ -16,17 +16,17 @@ use kvorum_proto::etcdserverpb::{
 
 use crate::grpc::{Connection, Failure};
 
-/// The lease that some keys hang on.
+/// A lease with attached keys.
 pub const LEASE: i64 = 0x1234_5678_9abc;
-/// A lease without keys. (Official servers forget negative ones when they start again.)
+/// A lease without keys. Its ID is positive because etcd loses negative IDs on restart.
 pub const BARE_LEASE: i64 = 7;
-/// A user who exists, while nobody is asked for one.
+/// A user that is created although authentication stays disabled.
 pub const USER: &str = "reader";
 
-/// Puts, transactions, deletes, a compaction, leases, a user with a role.
+/// Runs puts, transactions, deletes and a compaction, and creates leases and a user with a role.
 ///
 /// # Errors
-/// What the server refuses.
+/// The server rejects the request.
 pub async fn fill(port: u16) -> Result<(), Failure> {
     let server = Connection::open(port).await?;
     for id in [LEASE, BARE_LEASE] {
@@ -58,7 +58,7 @@ pub async fn fill(port: u16) -> Result<(), Failure> {
         let _: DeleteRangeResponse = server.call(method, &delete).await?;
         let revision = put_one(&server, "long", vec![round as u8; 20_000]).await?;
         if round == 5 {
-            // At a put: tombstones exactly at a compaction are hashed differently by releases.
+            // Compact at a put: releases differ in how they hash a tombstone at the compact revision.
             let compact = CompactionRequest {
                 revision,
                 physical: true,
@@ -84,10 +84,10 @@ async fn add_user(server: &Connection) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Adds a user who may nothing.
+/// Adds a user without roles.
 ///
 /// # Errors
-/// What the server refuses.
+/// The server rejects the request.
 pub async fn add_user_named(server: &Connection, name: &str) -> Result<(), Failure> {
     let user = AuthUserAddRequest {
         name: name.to_owned(),
@@ -98,10 +98,10 @@ pub async fn add_user_named(server: &Connection, name: &str) -> Result<(), Failu
     Ok(())
 }
 
-/// Puts one key; its revision.
+/// Puts a key and returns the revision.
 ///
 /// # Errors
-/// What the server refuses.
+/// The server rejects the request.
 pub async fn put_one(
     server: &Connection,
     key: &'static str,
@@ -116,10 +116,10 @@ pub async fn put_one(
     Ok(put.header.unwrap_or_default().revision)
 }
 
-/// Raises an alarm in the name of the member. From then on puts are refused.
+/// Raises a NOSPACE alarm for the member, after which puts are rejected.
 ///
 /// # Errors
-/// What the server refuses.
+/// The server rejects the request.
 pub async fn raise_alarm(port: u16) -> Result<(), Failure> {
     let server = Connection::open(port).await?;
     let status: StatusResponse = server
@@ -139,29 +139,29 @@ pub async fn raise_alarm(port: u16) -> Result<(), Failure> {
 /// HashKV at the newest revision: hash, revision, compacted revision.
 ///
 /// # Errors
-/// What the server refuses.
+/// The server rejects the request.
 pub async fn hash_kv(port: u16) -> Result<(u32, i64, i64), Failure> {
     let server = Connection::open(port).await?;
-    let asked = HashKvRequest { revision: 0 };
+    let request = HashKvRequest { revision: 0 };
     let hash: HashKvResponse = server
-        .call("etcdserverpb.Maintenance/HashKV", &asked)
+        .call("etcdserverpb.Maintenance/HashKV", &request)
         .await?;
     let revision = hash.header.unwrap_or_default().revision;
     Ok((hash.hash, revision, hash.compact_revision))
 }
 
-/// Adds the beginning of a record to a log, as a crash in the middle of a write leaves it.
+/// Appends a partial record to a WAL file, like a crash during a write.
 ///
 /// # Panics
-/// When the file cannot be changed.
+/// If the file cannot be changed.
 pub fn tear(log: &Path) {
     const RECORD_BYTES: u64 = 3_000;
     const WRITTEN_BYTES: usize = 100;
-    /// An entry, a checksum, and data of 2,989 bytes.
+    /// Record type, CRC, and the header of a 2,989-byte data field.
     const HEAD: [u8; 11] = [
         0x08, 0x02, 0x10, 0xf8, 0xac, 0xd1, 0x91, 0x01, 0x1a, 0xad, 0x17,
     ];
-    let bytes = fs::read(log).expect("a log file");
+    let bytes = fs::read(log).expect("failed to read WAL file");
     let used = bytes
         .iter()
         .rposition(|byte| *byte != 0)
@@ -170,27 +170,27 @@ pub fn tear(log: &Path) {
     let mut file = OpenOptions::new()
         .write(true)
         .open(log)
-        .expect("a log file");
-    file.seek(SeekFrom::Start(end)).expect("inside of the file");
+        .expect("failed to open WAL file");
+    file.seek(SeekFrom::Start(end)).expect("failed to seek");
     let mut torn = RECORD_BYTES.to_le_bytes().to_vec();
     torn.extend_from_slice(&HEAD);
     torn.resize(8 + WRITTEN_BYTES, 0xa5);
-    file.write_all(&torn).expect("the disk takes it");
+    file.write_all(&torn).expect("failed to write torn record");
 }
 
-/// A snapshot of the server, with the checksum behind it, as `snapshot save` writes it.
+/// Downloads a snapshot with its trailing checksum, like `snapshot save`.
 ///
 /// # Errors
-/// What the server refuses.
+/// The server rejects the request.
 pub async fn snapshot(port: u16) -> Result<Vec<u8>, Failure> {
     let server = Connection::open(port).await?;
     let method = "etcdserverpb.Maintenance/Snapshot";
-    let asked = SnapshotRequest::default();
-    let mut stream = server.open_stream(method, &asked).await?;
+    let request = SnapshotRequest::default();
+    let mut stream = server.open_stream(method, &request).await?;
     stream.finish()?;
     let mut file = Vec::new();
-    while let Some(part) = stream.next::<SnapshotResponse>().await? {
-        file.extend_from_slice(&part.blob);
+    while let Some(chunk) = stream.next::<SnapshotResponse>().await? {
+        file.extend_from_slice(&chunk.blob);
     }
     Ok(file)
 }

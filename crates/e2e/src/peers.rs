@@ -1,4 +1,4 @@
-//! Where the servers and tools under test lie, and what happens when one is missing.
+//! Locates the binaries that tests run, and records a skip if one is missing.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;
@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-/// A server that a check runs on.
+/// The server implementation and release to test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subject {
-    /// Official etcd 3.7.1: the release that Kvorum claims to be, and so the oracle.
+    /// Official etcd 3.7.1, the reference for Kvorum's behavior.
     Official371,
     /// Official etcd 3.6.14.
     Official3614,
@@ -17,12 +17,12 @@ pub enum Subject {
     Official351,
     /// Official etcd 3.4.23.
     Official3423,
-    /// Ours.
+    /// Kvorum.
     Kvorum,
 }
 
 impl Subject {
-    /// The server's binary; none when it is not to be had, which is then on record as a skip.
+    /// Returns the server's binary. Records a skip and returns `None` if it is unavailable.
     pub fn etcd(self) -> Option<PathBuf> {
         match self.folder() {
             Some(folder) => peer(folder, "etcd"),
@@ -30,7 +30,7 @@ impl Subject {
         }
     }
 
-    /// Folder below `target/peers`; none for ours.
+    /// The directory under `target/peers`, or `None` for Kvorum.
     pub fn folder(self) -> Option<&'static str> {
         match self {
             Subject::Official371 => Some("etcd-3.7.1"),
@@ -41,7 +41,7 @@ impl Subject {
         }
     }
 
-    /// What the server logs when it serves clients.
+    /// The log message that signals readiness.
     pub fn ready_line(self) -> &'static str {
         match self {
             Subject::Official3423 => "serving client traffic",
@@ -50,8 +50,8 @@ impl Subject {
     }
 }
 
-/// Makes two tests of each check: one on the official release, which shows that the check is
-/// right, and one on ours. A check is a function that takes a [`Subject`].
+/// Generates two tests from each function that takes a [`Subject`]: one against official etcd, which
+/// validates the check itself, and one against Kvorum.
 #[macro_export]
 macro_rules! on_each_server {
     ($($check:ident),* $(,)?) => {
@@ -69,7 +69,7 @@ macro_rules! on_each_server {
     };
 }
 
-/// A file of a peer; none when the peer could not be had, which is then on record as a skip.
+/// Returns a file of a third-party program. Records a skip and returns `None` if it is not installed.
 pub fn peer(name: &str, file: &str) -> Option<PathBuf> {
     let path = root().join("target/peers").join(name).join(file);
     if path.exists() {
@@ -79,31 +79,31 @@ pub fn peer(name: &str, file: &str) -> Option<PathBuf> {
     let reason = known
         .lines()
         .find_map(|line| line.strip_prefix(name)?.strip_prefix('\t'))
-        .unwrap_or("not there; `cargo xtask peers` sets it up");
+        .unwrap_or("not installed; run `cargo xtask peers`");
     skip(name, reason);
     None
 }
 
-/// Puts on record that something could not be tested, and why.
+/// Records a skipped test and the reason in `target/skips.log`.
 ///
 /// # Panics
-/// When the record cannot be written: a skip that nobody sees would pass for a success.
+/// If the log cannot be written, because an unrecorded skip would look like a pass.
 pub fn skip(name: &str, reason: &str) {
     let mut log = OpenOptions::new()
         .create(true)
         .append(true)
         .open(root().join("target/skips.log"))
-        .expect("target/skips.log can be written");
-    // One call, so that tests that run side by side do not mix their lines.
+        .expect("failed to open target/skips.log");
+    // A single write keeps lines from parallel tests from interleaving.
     let line = format!("{name}: {reason}\n");
     log.write_all(line.as_bytes())
-        .expect("target/skips.log can be written");
+        .expect("failed to write target/skips.log");
 }
 
-/// Our server: from the environment, or built now.
+/// Returns `KVORUM_ETCD`, or builds our server.
 ///
 /// # Panics
-/// When it does not build.
+/// If it does not build.
 fn kvorum() -> PathBuf {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     if let Some(path) = std::env::var_os("KVORUM_ETCD") {
@@ -112,10 +112,10 @@ fn kvorum() -> PathBuf {
     BUILT.get_or_init(|| build("kvorum-server", "etcd")).clone()
 }
 
-/// Our etcdctl: from the environment, or built now.
+/// Returns `KVORUM_ETCDCTL`, or builds our etcdctl.
 ///
 /// # Panics
-/// When it does not build.
+/// If it does not build.
 pub fn etcdctl() -> PathBuf {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     if let Some(path) = std::env::var_os("KVORUM_ETCDCTL") {
@@ -126,10 +126,10 @@ pub fn etcdctl() -> PathBuf {
         .clone()
 }
 
-/// Our etcdutl: from the environment, or built now.
+/// Returns `KVORUM_ETCDUTL`, or builds our etcdutl.
 ///
 /// # Panics
-/// When it does not build.
+/// If it does not build.
 pub fn etcdutl() -> PathBuf {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     if let Some(path) = std::env::var_os("KVORUM_ETCDUTL") {
@@ -140,10 +140,10 @@ pub fn etcdutl() -> PathBuf {
         .clone()
 }
 
-/// Our load generator: from the environment, or built now.
+/// Returns `KVORUM_BENCH`, or builds our load generator.
 ///
 /// # Panics
-/// When it does not build.
+/// If it does not build.
 pub fn bench() -> PathBuf {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     if let Some(path) = std::env::var_os("KVORUM_BENCH") {
@@ -167,13 +167,13 @@ fn build(package: &str, binary: &str) -> PathBuf {
         "release"
     };
     assert!(
-        build.status().expect("cargo starts").success(),
+        build.status().expect("failed to run cargo").success(),
         "{package} does not build"
     );
     root().join("target").join(profile).join(binary)
 }
 
-/// Folder of the sources of our client programs.
+/// The source directory of the test client programs.
 pub fn clients() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("clients")
 }

@@ -1,4 +1,4 @@
-//! Processes: run one to its end, or keep one running and wait for what it writes.
+//! Runs child processes to completion or in the background, capturing their output.
 
 use std::io::{BufRead as _, BufReader, PipeReader, Read, Write as _, pipe};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -10,7 +10,6 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::machine_time::{MachineTime, wait_steps};
 
-/// Lines that a process wrote so far, and whether it closed its outputs.
 #[derive(Default)]
 struct Written {
     lines: Vec<String>,
@@ -19,35 +18,35 @@ struct Written {
 
 type Shared = Arc<(Mutex<Written>, Condvar)>;
 
-/// A process in the background. It is killed when this is dropped.
+/// A background process, killed on drop.
 pub struct Process {
     child: Child,
     written: Shared,
 }
 
 impl Process {
-    /// Starts `command` with an empty standard input and both outputs read as one.
+    /// Starts `command` with empty stdin, capturing stdout and stderr together.
     ///
     /// # Panics
-    /// When it does not start.
+    /// If it does not start.
     pub fn spawn(command: &mut Command) -> Self {
         Self::start(command, Stdio::null())
     }
 
-    /// The same with an input that stays open and empty until [`Process::close_input`].
+    /// Starts `command` with a stdin pipe that stays open until [`Process::close_input`].
     ///
     /// # Panics
-    /// When it does not start.
+    /// If it does not start.
     pub fn spawn_with_input(command: &mut Command) -> Self {
         Self::start(command, Stdio::piped())
     }
 
     fn start(command: &mut Command, input: Stdio) -> Self {
-        let (reader, writer) = pipe().expect("a pipe");
-        let second = writer.try_clone().expect("a second handle of the pipe");
+        let (reader, writer) = pipe().expect("failed to create pipe");
+        let second = writer.try_clone().expect("failed to clone pipe");
         let child = command.stdin(input).stdout(writer).stderr(second).spawn();
         let child = child.unwrap_or_else(|error| panic!("start {command:?}: {error}"));
-        // The command keeps the writing ends; without them the pipe ends with the process.
+        // Drop the command's copies of the write end, or the reader would never see EOF.
         command.stdout(Stdio::null()).stderr(Stdio::null());
         let written = Shared::default();
         let shared = Arc::clone(&written);
@@ -60,40 +59,40 @@ impl Process {
         self.child.id()
     }
 
-    /// Writes to the input.
+    /// Writes to stdin.
     ///
     /// # Panics
-    /// When the process has no input or does not take it.
+    /// If stdin is not open or the write fails.
     pub fn write(&mut self, text: &str) {
-        let input = self.child.stdin.as_mut().expect("an open input");
-        input.write_all(text.as_bytes()).expect("the process reads");
+        let input = self.child.stdin.as_mut().expect("stdin is not open");
+        input.write_all(text.as_bytes()).expect("failed to write to stdin");
     }
 
-    /// Ends the input.
+    /// Closes stdin.
     pub fn close_input(&mut self) {
         drop(self.child.stdin.take());
     }
 
-    /// Everything written so far, line by line.
+    /// The output so far.
     pub fn lines(&self) -> Vec<String> {
         self.lock().lines.clone()
     }
 
-    /// Waits until a line at or after number `from` contains `text`, and returns its number.
-    /// None when the process ended or `limit` of [`MachineTime`] passed before that.
+    /// Waits for an output line at index `from` or later that contains `text`, and returns its index. Returns
+    /// `None` if the process exits or `limit` (in [`MachineTime`]) passes first.
     pub fn wait_for(&self, text: &str, from: usize, limit: Duration) -> Option<usize> {
-        let find = |written: &Written| {
-            let later = written.lines.iter().enumerate().skip(from);
+        let find = |output: &Written| {
+            let later = output.lines.iter().enumerate().skip(from);
             later
                 .filter(|(_, line)| line.contains(text))
                 .map(|(number, _)| number)
                 .next()
         };
-        let written = self.wait_while(limit, |written| !written.ended && find(written).is_none());
-        find(&written)
+        let output = self.wait_while(limit, |output| !output.ended && find(output).is_none());
+        find(&output)
     }
 
-    /// Waits until what was written is enough, or for `limit` of [`MachineTime`].
+    /// Blocks while `waiting` holds, for at most `limit` in [`MachineTime`].
     fn wait_while(
         &self,
         limit: Duration,
@@ -105,7 +104,7 @@ impl Process {
                 .written
                 .1
                 .wait_timeout_while(written, step, |written| waiting(written))
-                .expect("the reader does not panic");
+                .expect("mutex poisoned");
         }
         written
     }
@@ -115,36 +114,36 @@ impl Process {
         self.signal(Signal::TERM);
     }
 
-    /// Sends SIGKILL and waits for the end.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) {
-        // It may have ended by itself, which is the same here.
+        // It may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 
-    /// Sends any signal.
+    /// Sends a signal.
     pub fn signal(&self, signal: Signal) {
-        // A process that has ended by itself is found by whoever waits for it.
+        // If the process has already exited, the next wait reports it.
         let _ = kill_process(Pid::from_child(&self.child), signal);
     }
 
-    /// Waits for the end: how it ended and how long that took, in [`MachineTime`]. None after `limit`.
+    /// Returns the exit status and the time waited, in [`MachineTime`], or `None` on timeout.
     pub fn wait_exit(&mut self, limit: Duration) -> Option<(ExitStatus, Duration)> {
         let took = MachineTime::start();
         if !self.wait_while(limit, |written| !written.ended).ended {
             return None;
         }
-        let status = self.child.wait().expect("our own child can be waited for");
+        let status = self.child.wait().expect("failed to wait for child");
         Some((status, took.elapsed()))
     }
 
-    /// Whether it has not ended yet.
+    /// Whether the process has not exited yet.
     pub fn is_running(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(None))
     }
 
     fn lock(&self) -> MutexGuard<'_, Written> {
-        self.written.0.lock().expect("the reader does not panic")
+        self.written.0.lock().expect("mutex poisoned")
     }
 }
 
@@ -162,20 +161,20 @@ fn collect(reader: PipeReader, shared: &Shared) {
         shared
             .0
             .lock()
-            .expect("readers do not panic")
+            .expect("mutex poisoned")
             .lines
             .push(text);
         shared.1.notify_all();
         line.clear();
     }
-    shared.0.lock().expect("readers do not panic").ended = true;
+    shared.0.lock().expect("mutex poisoned").ended = true;
     shared.1.notify_all();
 }
 
-/// How a process ended that ran to its end.
+/// The exit code and output of a finished process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// Exit code; none when a signal ended it, which is also what happens at the time limit.
+    /// `None` if the process was killed by a signal, which includes timeouts.
     pub code: Option<i32>,
     /// Standard output.
     pub stdout: String,
@@ -183,10 +182,10 @@ pub struct Outcome {
     pub stderr: String,
 }
 
-/// Runs `command` to its end, or kills it after `limit`.
+/// Runs `command` to completion, or kills it after `limit`.
 ///
 /// # Panics
-/// When it does not start.
+/// If it does not start.
 pub fn run(command: &mut Command, input: &str, limit: Duration) -> Outcome {
     command
         .stdin(Stdio::piped())
@@ -196,11 +195,11 @@ pub fn run(command: &mut Command, input: &str, limit: Duration) -> Outcome {
         .spawn()
         .unwrap_or_else(|error| panic!("start {command:?}: {error}"));
     if let Some(mut stdin) = child.stdin.take() {
-        // A program that does not read its input may close it, which is its own affair.
+        // The program may close stdin without reading it.
         let _ = stdin.write_all(input.as_bytes());
     }
-    let stdout = read_all(child.stdout.take().expect("asked for"));
-    let stderr = read_all(child.stderr.take().expect("asked for"));
+    let stdout = read_all(child.stdout.take().expect("stdout is piped"));
+    let stderr = read_all(child.stderr.take().expect("stderr is piped"));
     let texts = [stdout, stderr].map(|text| {
         let in_time = wait_steps(limit).find_map(|step| text.recv_timeout(step).ok());
         in_time.unwrap_or_else(|| {
@@ -208,7 +207,7 @@ pub fn run(command: &mut Command, input: &str, limit: Duration) -> Outcome {
             text.recv().unwrap_or_default()
         })
     });
-    let status = child.wait().expect("our own child can be waited for");
+    let status = child.wait().expect("failed to wait for child");
     let [stdout, stderr] = texts;
     Outcome {
         code: status.code(),
@@ -222,7 +221,7 @@ fn read_all(mut reader: impl Read + Send + 'static) -> std::sync::mpsc::Receiver
     thread::spawn(move || {
         let mut bytes = Vec::new();
         let _ = reader.read_to_end(&mut bytes);
-        // Nobody waits any more when the test has failed already.
+        // The receiver is gone if the test has already failed.
         let _ = sender.send(String::from_utf8_lossy(&bytes).into_owned());
     });
     receiver

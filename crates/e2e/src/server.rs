@@ -1,4 +1,4 @@
-//! A server process of a test: own ports, own folder, killed and cleaned up at the end.
+//! A single server process with its own port and data directory.
 
 use std::fs;
 use std::net::TcpListener;
@@ -12,16 +12,15 @@ use crate::machine_time::MachineTime;
 use crate::peers::Subject;
 use crate::process::Process;
 
-/// How long a start may take on a busy machine.
+/// Generous, to allow for a busy machine.
 pub(crate) const START_LIMIT: Duration = Duration::from_secs(120);
-/// How long a process may take to end after a signal before the test calls it a hang.
+/// How long a process may take to exit after a signal.
 const STOP_LIMIT: Duration = Duration::from_secs(120);
-/// Pause between two looks at something that only shows by asking.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
-/// Ports are taken from here upwards: below the ones that the kernel gives to outgoing connections.
+/// Below the kernel's ephemeral port range.
 const PORTS: std::ops::Range<u32> = 18_000..32_000;
 
-/// A lone member on a port of its own.
+/// A single-member cluster. Dropping it kills the process and, unless the test failed, removes its data.
 pub struct Server {
     subject: Subject,
     binary: PathBuf,
@@ -30,16 +29,15 @@ pub struct Server {
     scheme: &'static str,
     port: u16,
     process: Option<Process>,
-    /// Log of the processes that have ended.
     earlier: Vec<String>,
 }
 
 impl Server {
-    /// Starts a member on an empty data directory and waits until it serves. None when the
-    /// subject's binary is not to be had, which is then on record as a skip.
+    /// Starts a server with an empty data directory and waits until it is ready. Records a skip and returns
+    /// `None` if the binary is unavailable.
     ///
     /// # Panics
-    /// When it does not become ready.
+    /// If it does not become ready.
     pub fn start(subject: Subject, flags: &[&str]) -> Option<Self> {
         let mut server = Self::prepare(subject, flags)?;
         server.launch();
@@ -47,10 +45,10 @@ impl Server {
         Some(server)
     }
 
-    /// The same with TLS on the client's port; the flags name the files.
+    /// Like [`Self::start`], with an https client URL. `flags` must specify the certificates.
     ///
     /// # Panics
-    /// When it does not become ready.
+    /// If it does not become ready.
     pub fn start_secure(subject: Subject, flags: &[&str]) -> Option<Self> {
         let mut server = Self::prepare(subject, flags)?;
         server.scheme = "https";
@@ -59,7 +57,7 @@ impl Server {
         Some(server)
     }
 
-    /// Chooses folder and port without starting anything.
+    /// Allocates a directory and a port without starting the server.
     pub fn prepare(subject: Subject, flags: &[&str]) -> Option<Self> {
         let binary = subject.etcd()?;
         let folder = new_folder();
@@ -77,21 +75,21 @@ impl Server {
         })
     }
 
-    /// Starts the process and does not wait.
+    /// Starts the process without waiting for it to become ready.
     ///
     /// # Panics
-    /// When one is running already.
+    /// If it is already running.
     pub fn launch(&mut self) {
-        assert!(self.process.is_none(), "the server runs already");
+        assert!(self.process.is_none(), "server is already running");
         self.process = Some(Process::spawn(&mut self.command(self.port)));
     }
 
-    /// The command line that starts a member on this server's data, serving clients on `port`.
+    /// Returns the command that starts this server with client port `port`.
     pub fn command(&self, port: u16) -> Command {
         self.command_line(port, &self.data_directory())
     }
 
-    /// The command line that starts this server on another one's data.
+    /// Returns the command that starts this server with another data directory.
     pub fn command_on(&self, data: &Path) -> Command {
         self.command_line(self.port, data)
     }
@@ -99,7 +97,7 @@ impl Server {
     fn command_line(&self, port: u16, data: &Path) -> Command {
         let endpoint = format!("{}://127.0.0.1:{port}", self.scheme);
         let mut command = Command::new(&self.binary);
-        // What the environment of the developer says must not change what is tested.
+        // The developer's environment must not affect the test.
         command
             .env_clear()
             .env("PATH", std::env::var_os("PATH").unwrap_or_default());
@@ -121,10 +119,10 @@ impl Server {
         command
     }
 
-    /// Waits until the process says that it serves clients.
+    /// Waits until the server logs that it is ready.
     ///
     /// # Panics
-    /// When it ends or takes too long instead.
+    /// If it exits or times out first.
     pub fn wait_ready(&self) {
         let ready = self
             .process()
@@ -132,37 +130,37 @@ impl Server {
         assert!(ready.is_some(), "not ready:\n{}", self.log().join("\n"));
     }
 
-    /// Waits until the member has written the version of its storage down: official 3.7 does so some
-    /// seconds after it serves, and tells of it in its status and its database.
+    /// Waits until the storage version is set. Official 3.7 sets it a few seconds after becoming ready, which
+    /// changes its status and its database.
     ///
     /// # Panics
-    /// When it does not in time.
+    /// On timeout.
     pub fn wait_storage_version(&self) {
         let written = self.subject != Subject::Official371
             || self.logs("updated storage version", START_LIMIT);
         assert!(written, "no storage version:\n{}", tail(&self.log()));
     }
 
-    /// Waits until `look` sees something.
+    /// Polls `probe` until it returns `Some`.
     ///
     /// # Panics
-    /// When it sees nothing in time.
-    pub fn wait<T>(&self, what: &str, look: impl Fn() -> Option<T>) -> T {
-        wait_for(what, look, || tail(&self.log()))
+    /// On timeout.
+    pub fn wait<T>(&self, what: &str, probe: impl Fn() -> Option<T>) -> T {
+        wait_for(what, probe, || tail(&self.log()))
     }
 
-    /// Waits for a line of the running process that contains `text`.
+    /// Waits until the current process logs a line containing `text`. Returns `false` on timeout or exit.
     pub fn logs(&self, text: &str, limit: Duration) -> bool {
         self.process().wait_for(text, 0, limit).is_some()
     }
 
-    /// Waits for a line that contains `text` and that the running process has not written yet.
+    /// Waits for a log line containing `text`, ignoring lines logged before the call.
     pub fn logs_next(&self, text: &str, limit: Duration) -> bool {
         let from = self.process().lines().len();
         self.process().wait_for(text, from, limit).is_some()
     }
 
-    /// How many lines processes wrote that have ended.
+    /// The number of lines logged by previous runs.
     pub fn earlier_lines(&self) -> usize {
         self.earlier.len()
     }
@@ -182,26 +180,26 @@ impl Server {
         format!("{}://127.0.0.1:{}", self.scheme, self.port)
     }
 
-    /// Where the member keeps its data.
+    /// The server's data directory.
     pub fn data_directory(&self) -> PathBuf {
         self.folder.join("data")
     }
 
-    /// The newest file of the write-ahead log.
+    /// The newest WAL file.
     ///
     /// # Panics
-    /// When there is none.
+    /// If there is none.
     pub fn last_wal(&self) -> PathBuf {
         let mut files: Vec<PathBuf> = fs::read_dir(self.data_directory().join("member/wal"))
-            .expect("the folder of the log")
+            .expect("failed to read WAL directory")
             .filter_map(|entry| Some(entry.ok()?.path()))
             .filter(|path| path.extension().is_some_and(|extension| extension == "wal"))
             .collect();
         files.sort();
-        files.pop().expect("a log has a file")
+        files.pop().expect("no WAL file found")
     }
 
-    /// Every line that this and earlier processes of the server wrote.
+    /// The server's log, including previous runs.
     pub fn log(&self) -> Vec<String> {
         let mut lines = self.earlier.clone();
         lines.extend(self.process.iter().flat_map(Process::lines));
@@ -213,7 +211,7 @@ impl Server {
         self.process().pid()
     }
 
-    /// Ends the process with SIGKILL.
+    /// Kills the process with SIGKILL.
     pub fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
             process.kill();
@@ -221,32 +219,32 @@ impl Server {
         }
     }
 
-    /// Ends the process with SIGTERM: how it ended and how long it took.
+    /// Stops the process with SIGTERM. Returns its exit status and how long it took to exit.
     ///
     /// # Panics
-    /// When it does not end.
+    /// If it does not exit in time.
     pub fn terminate(&mut self) -> (ExitStatus, Duration) {
         self.process().terminate();
         self.wait_exit()
     }
 
-    /// Waits until the process ends by itself.
+    /// Waits for the process to exit. Returns its exit status and the time waited.
     ///
     /// # Panics
-    /// When it does not end.
+    /// If it does not exit in time.
     pub fn wait_exit(&mut self) -> (ExitStatus, Duration) {
-        let mut process = self.process.take().expect("the server runs");
+        let mut process = self.process.take().expect("server is not running");
         let ended = process.wait_exit(STOP_LIMIT);
         self.earlier.extend(process.lines());
         ended.unwrap_or_else(|| panic!("still running:\n{}", self.earlier.join("\n")))
     }
 
-    /// Whether the process has not ended by itself.
+    /// Whether the process has been started and has not exited.
     pub fn is_running(&mut self) -> bool {
         self.process.as_mut().is_some_and(Process::is_running)
     }
 
-    /// Starts again on the same data and the same port, and waits until it serves.
+    /// Kills the server, restarts it with the same data and port, and waits until it is ready.
     pub fn restart(&mut self) {
         self.kill();
         self.launch();
@@ -254,7 +252,7 @@ impl Server {
     }
 
     fn process(&self) -> &Process {
-        self.process.as_ref().expect("the server runs")
+        self.process.as_ref().expect("server is not running")
     }
 }
 
@@ -262,7 +260,7 @@ impl Drop for Server {
     fn drop(&mut self) {
         self.kill();
         if std::thread::panicking() {
-            // The log goes into the report of the failed test, the data stays to be looked at.
+            // Print the log and keep the data for debugging.
             eprintln!("data: {}\n{}", self.folder.display(), tail(&self.earlier));
         } else {
             let _ = fs::remove_dir_all(&self.folder);
@@ -270,23 +268,23 @@ impl Drop for Server {
     }
 }
 
-/// Waits until `look` sees something; `story` is told when it sees nothing in time.
+/// Polls `probe` until it returns `Some`. On timeout, panics with `diagnostics`.
 pub(crate) fn wait_for<T>(
     what: &str,
-    look: impl Fn() -> Option<T>,
-    story: impl Fn() -> String,
+    probe: impl Fn() -> Option<T>,
+    diagnostics: impl Fn() -> String,
 ) -> T {
-    if let Some(seen) = look() {
-        return seen;
+    if let Some(value) = probe() {
+        return value;
     }
     let waited = MachineTime::start();
     while waited.elapsed() < START_LIMIT {
         sleep(LOOK_AGAIN);
-        if let Some(seen) = look() {
-            return seen;
+        if let Some(value) = probe() {
+            return value;
         }
     }
-    panic!("no {what}:\n{}", story());
+    panic!("timed out waiting for {what}:\n{}", diagnostics());
 }
 
 fn tail(lines: &[String]) -> String {
@@ -294,24 +292,24 @@ fn tail(lines: &[String]) -> String {
     lines[lines.len().saturating_sub(SHOWN)..].join("\n")
 }
 
-/// An empty folder of the caller's own. It is the caller's to remove.
+/// Creates an empty temporary directory, which the caller must remove.
 ///
 /// # Panics
-/// When it cannot be made.
+/// If it cannot be created.
 pub fn new_folder() -> PathBuf {
     static COUNT: AtomicU32 = AtomicU32::new(0);
     let number = COUNT.fetch_add(1, Ordering::Relaxed);
     let name = format!("kvorum-e2e-{}-{number}", std::process::id());
     let folder = Path::new(&std::env::temp_dir()).join(name);
-    fs::create_dir_all(&folder).expect("a folder below the temporary one");
+    fs::create_dir_all(&folder).expect("failed to create temporary directory");
     folder
 }
 
-/// A port that nobody listens on. Processes begin their search at different places, so that two
-/// test runs on one machine seldom meet; a lost race shows as a failed start.
+/// Returns an unused port. Each process starts searching at a different offset, so concurrent test runs
+/// rarely collide. A collision shows up as a failed start.
 ///
 /// # Panics
-/// When no port is free.
+/// If no port is free.
 pub fn free_port() -> u16 {
     static COUNT: AtomicU32 = AtomicU32::new(0);
     let length = PORTS.end - PORTS.start;

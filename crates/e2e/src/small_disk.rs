@@ -1,7 +1,7 @@
-//! A small disk for one member: a file system in a file, where the machine and its rights allow it.
+//! A small loop-mounted file system for disk-full tests. Requires mount privileges.
 //!
-//! It is mounted in a mount namespace that a process of its own holds. So it outlives the member, nobody else sees it, and
-//! it is gone with the test, however that ends. The member is started inside; the test gets there through `/proc`.
+//! A helper process holds it in a private mount namespace, so it survives member restarts and always
+//! disappears with the test. The member runs inside that namespace; the test accesses it through `/proc`.
 
 use std::fs::{self, File, OpenOptions};
 use std::path::{Path, PathBuf};
@@ -17,53 +17,51 @@ use crate::cluster::Cluster;
 use crate::peers::skip;
 use crate::process::Process;
 
-/// How long it may take to mount it.
 const MOUNT_LIMIT: Duration = Duration::from_secs(60);
-/// What the keeper says then.
+/// Printed by the helper process after mounting.
 const MOUNTED: &str = "mounted";
-/// What takes the room away.
+/// The file that uses up free space.
 const BALLAST: &str = "ballast";
-/// Ballast is added in steps of so many bytes, and in smaller ones at the end.
+/// The ballast grows by this much, halving the step as the disk fills.
 const STEP_BYTES: u64 = 64 << 20;
 const STEP_BYTES_MIN: u64 = 4 << 10;
-/// Pause between two looks at whether there is room again.
 const LOOK: Duration = Duration::from_millis(5);
 
-/// The data of a member lies on it.
+/// A small file system that holds one member's data directory.
 pub struct SmallDisk {
-    /// Ends when its input is closed.
+    /// Holds the mount namespace, and exits when its stdin is closed.
     _keeper: Process,
     data: PathBuf,
 }
 
 impl SmallDisk {
-    /// A disk of so many bytes for a member that was not started yet. None where this machine cannot, which is then on
-    /// record as a skip of this test.
+    /// Mounts a disk of `bytes` bytes for a member that has not been started. Records a skip and returns
+    /// `None` if mounting is not possible.
     ///
     /// # Panics
-    /// When the file for it cannot be made.
-    pub fn give(cluster: &mut Cluster, place: usize, bytes: u64, test: &str) -> Option<Self> {
-        let image = cluster.folder().join(format!("disk-{place}"));
-        let file = File::create(&image).expect("a file");
-        file.set_len(bytes).expect("a file without bytes");
-        let mut make = Command::new("mkfs.ext4");
-        let made = make.args(["-q", "-m", "0"]).arg(&image).status();
-        let (image, data) = (image.display(), cluster.data_directory(place));
+    /// If the image file cannot be created.
+    pub fn give(cluster: &mut Cluster, index: usize, bytes: u64, test: &str) -> Option<Self> {
+        let image = cluster.folder().join(format!("disk-{index}"));
+        let file = File::create(&image).expect("failed to create disk image");
+        file.set_len(bytes).expect("failed to size disk image");
+        let mut mkfs = Command::new("mkfs.ext4");
+        let mkfs_status = mkfs.args(["-q", "-m", "0"]).arg(&image).status();
+        let (image, data) = (image.display(), cluster.data_directory(index));
         let folder = data.display();
         let script = format!(
             "mkdir -p {folder} && mount -o loop {image} {folder} && chmod 700 {folder} && echo {MOUNTED} && exec cat"
         );
-        let mut keep = Command::new("unshare");
-        keep.args(["--mount", "sh", "-c", &script]);
-        let can = made.is_ok_and(|it| it.success());
-        let keeper = can.then(|| Process::spawn_with_input(&mut keep));
-        let is_there = |keeper: &Process| keeper.wait_for(MOUNTED, 0, MOUNT_LIMIT).is_some();
-        let Some(keeper) = keeper.filter(is_there) else {
+        let mut unshare = Command::new("unshare");
+        unshare.args(["--mount", "sh", "-c", &script]);
+        let is_formatted = mkfs_status.is_ok_and(|it| it.success());
+        let keeper = is_formatted.then(|| Process::spawn_with_input(&mut unshare));
+        let is_mounted = |keeper: &Process| keeper.wait_for(MOUNTED, 0, MOUNT_LIMIT).is_some();
+        let Some(keeper) = keeper.filter(is_mounted) else {
             skip(test, "needs a mount namespace and loop devices");
             return None;
         };
         let pid = keeper.pid();
-        cluster.wrap(place, &["nsenter", &format!("--mount=/proc/{pid}/ns/mnt")]);
+        cluster.wrap(index, &["nsenter", &format!("--mount=/proc/{pid}/ns/mnt")]);
         let data = data.strip_prefix("/").expect("an absolute path");
         Some(Self {
             data: PathBuf::from(format!("/proc/{pid}/root")).join(data),
@@ -71,7 +69,7 @@ impl SmallDisk {
         })
     }
 
-    /// The data, as this process sees them.
+    /// The data directory's path from outside the mount namespace.
     pub fn data(&self) -> &Path {
         &self.data
     }
@@ -79,31 +77,31 @@ impl SmallDisk {
     /// Free space, in bytes.
     ///
     /// # Panics
-    /// When the disk cannot tell.
+    /// If `statvfs` fails.
     pub fn free_bytes(&self) -> u64 {
         let disk = statvfs(&self.data).expect("the disk is mounted");
         disk.f_bavail * disk.f_frsize
     }
 
-    /// Takes so many bytes away.
+    /// Uses up `bytes` of free space.
     ///
     /// # Panics
-    /// When there are fewer.
+    /// If there is not enough free space.
     pub fn add_ballast(&self, bytes: u64) {
         let ballast = self.ballast();
-        let from = ballast.metadata().expect("its length").len();
-        fallocate(&ballast, FallocateFlags::empty(), from, bytes).expect("there is room");
+        let from = ballast.metadata().expect("failed to stat ballast").len();
+        fallocate(&ballast, FallocateFlags::empty(), from, bytes).expect("failed to grow ballast");
     }
 
-    /// Gives back what was taken away.
+    /// Frees the space used by the ballast.
     ///
     /// # Panics
-    /// When nothing was.
+    /// If there is no ballast.
     pub fn remove_ballast(&self) {
-        fs::remove_file(self.data.join(BALLAST)).expect("it is there");
+        fs::remove_file(self.data.join(BALLAST)).expect("failed to remove ballast");
     }
 
-    /// Takes all room away while something else goes on, and what is given back meanwhile.
+    /// Keeps the disk full while `meanwhile` runs, consuming any space that is freed.
     pub fn keep_full<T>(&self, meanwhile: impl FnOnce() -> T) -> T {
         let is_over = AtomicBool::new(false);
         thread::scope(|scope| {
@@ -123,11 +121,11 @@ impl SmallDisk {
     fn ballast(&self) -> File {
         let path = self.data.join(BALLAST);
         let opened = OpenOptions::new().create(true).append(true).open(path);
-        opened.expect("a file")
+        opened.expect("failed to open ballast")
     }
 }
 
-/// A flag that is raised at the end, also when a test fails.
+/// Also sets the flag if the test panics.
 struct Raised<'a>(&'a AtomicBool);
 
 impl Drop for Raised<'_> {
@@ -136,15 +134,14 @@ impl Drop for Raised<'_> {
     }
 }
 
-/// Lets a file grow until its disk has no room.
 fn fill(file: &File) {
     let mut step = STEP_BYTES;
     while step >= STEP_BYTES_MIN {
-        let from = file.metadata().expect("its length").len();
+        let from = file.metadata().expect("failed to stat ballast").len();
         match fallocate(file, FallocateFlags::empty(), from, step) {
             Ok(()) => {}
             Err(Errno::NOSPC) => step /= 2,
-            Err(error) => panic!("fill a disk: {error}"),
+            Err(error) => panic!("failed to fill disk: {error}"),
         }
     }
 }

@@ -11,7 +11,7 @@ const SOCK_DIAG_BY_FAMILY: [u8; 2] = 20_u16.to_ne_bytes();
 const NLM_F_REQUEST: [u8; 2] = 1_u16.to_ne_bytes();
 /// `AF_INET`, `IPPROTO_TCP`, no extensions, padding, and all states.
 const ANY_TCP_SOCKET: [u8; 8] = [2, 6, 0, 0, 0xff, 0xff, 0xff, 0xff];
-/// The place of `idiag_inode` in the reply.
+/// The position of `idiag_inode` in the reply.
 const INODE: std::ops::Range<usize> = 84..88;
 
 /// Returns the inode of the IPv4 socket that connects `local` to `remote`, or `None` if its owner has closed it.
@@ -41,9 +41,9 @@ pub(crate) fn find(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
         Some(netlink::SOCK_DIAG),
     );
     let kernel = kernel.expect("the kernel supports sock_diag");
-    rustix::io::write(&kernel, &request.concat()).expect("the kernel takes the request");
+    rustix::io::write(&kernel, &request.concat()).expect("failed to send sock_diag request");
     let mut reply = [0; INODE.end];
-    rustix::io::read(&kernel, &mut reply).expect("the kernel replies");
+    rustix::io::read(&kernel, &mut reply).expect("failed to read sock_diag reply");
     let inode = u32::from_ne_bytes(reply[INODE].try_into().ok()?);
     (reply[4..6] == SOCK_DIAG_BY_FAMILY && inode != 0).then_some(inode)
 }

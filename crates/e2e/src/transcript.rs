@@ -1,7 +1,7 @@
-//! Transcripts: a script of etcdctl commands run against one server, and what they wrote.
+//! Runs a script of etcdctl commands against a server and records the output.
 //!
-//! The script has a command per line; its syntax is explained at the top of
-//! `tests/testdata/etcdctl.txt`. What may differ between two servers that are both right is masked.
+//! The script syntax is described at the top of `tests/testdata/etcdctl.txt`. Output that may differ between
+//! correct servers is masked.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -11,15 +11,14 @@ use std::time::Duration;
 use crate::process::{Process, run};
 use crate::server::Server;
 
-/// The output forms of etcdctl.
+/// etcdctl's output formats.
 pub const FORMS: [&str; 5] = ["simple", "fields", "json", "protobuf", "table"];
 
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// How long a command may take, as the tool reads it.
 const COMMAND_TIMEOUT: &str = "60s";
 
-/// Names before numbers in which two servers may differ, in the spellings of the output formats.
+/// Prefixes of numbers that may differ between servers, in all output formats.
 const FREE_NUMBERS: [&str; 18] = [
     "\"raft_term\":",
     "\"raftTerm\":",
@@ -41,26 +40,25 @@ const FREE_NUMBERS: [&str; 18] = [
     "remaining(",
 ];
 
-/// One etcdctl against one server.
+/// Runs a script with one etcdctl binary against one server.
 pub struct Session {
     etcdctl: PathBuf,
-    /// Major and minor number of the release.
+    /// etcdctl's major and minor version.
     release: (u32, u32),
     server: Server,
-    /// The lease granted last, in hex as the tool writes it.
+    /// The most recently granted lease ID, in hex.
     lease: String,
 }
 
-/// One line of the script.
 struct Line {
     arguments: Vec<String>,
     input: String,
-    /// Lines to wait for, when it runs in the background.
+    /// For background commands: the number of output lines to wait for.
     until: Option<usize>,
 }
 
 impl Session {
-    /// A session of the tool at this path, which is of this release, with a fresh server.
+    /// Creates a runner. `release` is the version of `etcdctl`; `server` should be empty.
     pub fn new(etcdctl: PathBuf, release: (u32, u32), server: Server) -> Self {
         Self {
             etcdctl,
@@ -70,10 +68,10 @@ impl Session {
         }
     }
 
-    /// Runs a script: for each command it and what it wrote.
+    /// Runs a script and returns each command with its masked output.
     ///
     /// # Panics
-    /// When the script is malformed or the tool does not start.
+    /// If the script is malformed or the tool does not start.
     pub fn transcript(mut self, script: &str) -> Vec<String> {
         let script = script
             .lines()
@@ -96,14 +94,14 @@ impl Session {
         transcript
     }
 
-    /// None when the line is not for this release.
+    /// Returns `None` if the line requires a newer release.
     fn parse(&self, text: &str) -> Option<Line> {
         let mut text = text;
         if let Some((release, rest)) = text
             .strip_prefix('[')
             .and_then(|text| text.split_once("] "))
         {
-            let (major, minor) = release.split_once('.').expect("a release has two numbers");
+            let (major, minor) = release.split_once('.').expect("release must be MAJOR.MINOR");
             let least = (major.parse().expect("major"), minor.parse().expect("minor"));
             if self.release < least {
                 return None;
@@ -115,7 +113,7 @@ impl Session {
             .strip_prefix("until ")
             .and_then(|text| text.split_once(": "))
         {
-            until = Some(count.parse().expect("a number of lines"));
+            until = Some(count.parse().expect("invalid line count"));
             text = rest;
         }
         let (text, input) = text.split_once(" <<< ").unwrap_or((text, ""));
@@ -131,7 +129,7 @@ impl Session {
         let mut command = Command::new(&self.etcdctl);
         command.env("ETCDCTL_ENDPOINTS", self.server.endpoint());
         if self.release < (3, 6) {
-            // Later releases know one API only and complain about the variable.
+            // Later releases only support v3 and warn about this variable.
             command.env("ETCDCTL_API", "3");
         }
         if !line
@@ -139,19 +137,19 @@ impl Session {
             .iter()
             .any(|word| word.starts_with("--command-timeout"))
         {
-            // A machine that stands still for a moment is no answer of the server.
+            // A brief machine stall must not show up as a timeout in the transcript.
             command.env("ETCDCTL_COMMAND_TIMEOUT", COMMAND_TIMEOUT);
         }
         command.args(&line.arguments);
         let Some(until) = line.until else {
             let outcome = run(&mut command, &line.input, LIMIT);
             let mut text = outcome.stdout;
-            for complaint in outcome
+            for message in outcome
                 .stderr
                 .lines()
                 .filter(|line| !line.starts_with("{\"level\""))
             {
-                let _ = writeln!(text, "stderr: {complaint}");
+                let _ = writeln!(text, "stderr: {message}");
             }
             match outcome.code {
                 Some(0) => {}
@@ -174,7 +172,6 @@ impl Session {
             .fold(String::new(), |text, line| text + line + "\n")
     }
 
-    /// Replaces what may differ between two servers.
     fn mask(&self, line: &Line, output: &str) -> String {
         let mut text = output.replace(&format!("127.0.0.1:{}", self.server.port()), "ENDPOINT");
         if let Ok(lease) = i64::from_str_radix(&self.lease, 16) {
@@ -191,13 +188,13 @@ impl Session {
         match words.first().map(String::as_str) {
             Some("endpoint") if words.len() == 2 && words[1] == "status" => mask_columns(&text),
             Some("endpoint") if text.starts_with('┌') => mask_cells(&text),
-            // Leases of these are of their own making, and show as the end of a key.
+            // These commands grant their own lease, whose ID is the key's suffix.
             Some("lock" | "elect") => mask_sessions(&text),
             Some("lease") if text.starts_with("{\"cluster_id\"") => mask_after(&text, "\"ID\":"),
             Some("lease") if words.get(1).is_some_and(|word| word == "grant") => {
                 mask_after(&text, "\"ID\" : ")
             }
-            // What the official tool then says of its memory.
+            // The official tool appends a dump of its in-memory struct.
             Some("lease") if text.contains("marshal unsupported for type ") => {
                 let shown = text.lines().map(|line| line.split(" (&{").next());
                 shown.flatten().map(|line| format!("{line}\n")).collect()
@@ -207,7 +204,7 @@ impl Session {
     }
 }
 
-/// The lines that a line of a script stands for: itself, or one for each output form.
+/// Expands a `forms: ` line to one line per output format.
 fn in_forms(line: &str) -> Vec<String> {
     let Some(command) = line.strip_prefix("forms: ") else {
         return vec![line.to_owned()];
@@ -239,8 +236,8 @@ fn words(text: &str) -> Vec<String> {
     words
 }
 
-/// Replaces digits, points and letters of units after each `name` by an `N`. A sign stays: -1 says
-/// that something is not there.
+/// Replaces the number and unit after each `name` with `N`. Negative numbers are kept, because -1 means "not
+/// found".
 fn mask_after(text: &str, name: &str) -> String {
     let mut masked = String::new();
     let mut rest = text;
@@ -259,8 +256,7 @@ fn mask_after(text: &str, name: &str) -> String {
     masked + rest
 }
 
-/// Sizes, shares, and raft numbers of the status line are columns that begin with a digit and are
-/// no version.
+/// Masks sizes, percentages and Raft counters in a status line.
 fn mask_columns(text: &str) -> String {
     // The last column is empty in a cluster without errors.
     let columns = text.trim_end().trim_end_matches(',').split(", ");
@@ -270,7 +266,7 @@ fn mask_columns(text: &str) -> String {
     masked.join(", ") + "\n"
 }
 
-/// The same in a table, whose cells lose their padding with it, and times as well.
+/// Masks sizes, counters and durations in a table, and removes the padding.
 fn mask_cells(text: &str) -> String {
     let is_time =
         |cell: &str| cell.ends_with('s') && cell.starts_with(|c: char| c.is_ascii_digit());
@@ -293,7 +289,6 @@ fn is_free(column: &str) -> bool {
     sized || column.chars().all(|c| c.is_ascii_digit()) && !column.is_empty()
 }
 
-/// The last part of a key that is the hex number of a lease.
 fn mask_sessions(text: &str) -> String {
     let mask = |line: &str| match line.rsplit_once('/') {
         Some((key, lease)) if i64::from_str_radix(lease, 16).is_ok() => format!("{key}/LEASE\n"),
@@ -302,16 +297,16 @@ fn mask_sessions(text: &str) -> String {
     text.lines().map(mask).collect()
 }
 
-/// The commands of two transcripts that wrote different things, each with what both wrote. If the
-/// environment asks for it, the second transcript is kept as a file of this name.
+/// Returns both outputs for each command in which two transcripts differ. If `KVORUM_E2E_TRANSCRIPTS` is set,
+/// also saves the second transcript there as `file`.
 ///
 /// # Panics
-/// When the transcripts are not of one script, or cannot be kept.
+/// If the transcripts differ in length or cannot be saved.
 pub fn differences(one: (&str, &[String]), other: (&str, &[String]), file: &str) -> Vec<String> {
     assert_eq!(one.1.len(), other.1.len());
     if let Some(folder) = std::env::var_os("KVORUM_E2E_TRANSCRIPTS") {
         let path = Path::new(&folder).join(file);
-        std::fs::write(path, other.1.concat()).expect("the transcript can be written");
+        std::fs::write(path, other.1.concat()).expect("failed to save transcript");
     }
     let pairs = one.1.iter().zip(other.1);
     pairs

@@ -60,7 +60,7 @@ def main(port: int) -> None:
     client.compact(client.get("python3/t")[1].mod_revision)
     try:
         client.compact(1)
-    except grpc.RpcError as error:  # The library has no class of its own for this answer.
+    except grpc.RpcError as error:  # The library has no specific exception for this error.
         print(error.code().name, error.details())
 
 

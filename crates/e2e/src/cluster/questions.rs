@@ -1,4 +1,4 @@
-//! Queries and changes of a cluster through the official etcdctl.
+//! Queries and changes a cluster with the official etcdctl.
 
 use std::cell::Cell;
 use std::process::Command;
@@ -7,37 +7,35 @@ use std::time::Duration;
 use super::Cluster;
 use crate::process::{Outcome, run};
 
-/// How long a command of etcdctl may take.
 const COMMAND_LIMIT: Duration = Duration::from_secs(60);
 
-/// What a member says of every change while it is not connected with all others, and for five seconds afterwards.
+/// Membership changes fail with this until the member has been connected to all peers for five seconds.
 const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
 
-/// What a member says of itself.
+/// A member's response to `endpoint status`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Standing {
-    /// Its id.
+    /// Member ID.
     pub member: u64,
-    /// Who leads, as it knows; 0 for nobody.
+    /// ID of the leader according to this member, or 0.
     pub leader: u64,
-    /// Its term.
+    /// Raft term.
     pub term: u64,
-    /// The revision of its store.
+    /// Store revision.
     pub revision: i64,
-    /// The last entry it applied.
+    /// Applied index.
     pub applied: u64,
-    /// Whether it has no vote.
+    /// Whether the member is a learner.
     pub is_learner: bool,
 }
 
 impl Cluster {
-    /// Changes the membership with the official etcdctl, as soon as the members allow it: all have to be connected
-    /// for five seconds, and a learner has to have caught up. A member is not asked about itself: one that is removed
-    /// ends, and may do so before it has answered. What etcdctl printed; nothing when the answer was lost and the change
-    /// was found to be made.
+    /// Changes the membership, retrying until the cluster is healthy and a learner has caught up. The
+    /// affected member is not used as an endpoint, because a removed member may exit before responding.
+    /// Returns etcdctl's stdout, which is empty if the response was lost but the change was applied.
     ///
     /// # Panics
-    /// When it is refused for another reason.
+    /// If the change is rejected for another reason.
     pub fn change(&self, arguments: &[&str]) -> String {
         const LATER: [&str; 2] = [
             UNHEALTHY,
@@ -49,51 +47,51 @@ impl Cluster {
             "etcdserver: can only promote a learner member",
         ];
         let was_lost = Cell::new(false);
-        let running = (0..self.size()).filter(|&place| self.is_running(place));
-        let asked: Vec<_> = running
-            .filter(|&place| {
-                self.standing(place)
+        let running = (0..self.size()).filter(|&index| self.is_running(index));
+        let endpoints: Vec<_> = running
+            .filter(|&index| {
+                self.standing(index)
                     .is_none_or(|it| !arguments.contains(&format!("{:x}", it.member).as_str()))
             })
-            .map(|place| self.endpoint(place))
+            .map(|index| self.endpoint(index))
             .collect();
         self.wait("healthy cluster", || {
-            let outcome = self.etcdctl_at(&asked.join(","), arguments);
-            let says = |texts: &[&str]| texts.iter().any(|text| outcome.stderr.contains(text));
-            let (later, lost) = (says(&LATER), is_lost(&outcome));
-            let made = outcome.code == Some(0) || was_lost.get() && !later && says(&MADE);
+            let outcome = self.etcdctl_at(&endpoints.join(","), arguments);
+            let stderr_has_any = |texts: &[&str]| texts.iter().any(|text| outcome.stderr.contains(text));
+            let (too_early, lost) = (stderr_has_any(&LATER), is_lost(&outcome));
+            let applied = outcome.code == Some(0) || was_lost.get() && !too_early && stderr_has_any(&MADE);
             was_lost.set(was_lost.get() || lost);
-            assert!(made || later || lost, "{arguments:?}: {outcome:?}");
-            made.then_some(outcome.stdout)
+            assert!(applied || too_early || lost, "{arguments:?}: {outcome:?}");
+            applied.then_some(outcome.stdout)
         })
     }
 
-    /// Asks, with the official etcdctl, for a change of the membership that has to be refused with this text, as soon as the
-    /// members allow changes at all. Nothing is changed, so a question whose answer was lost is asked again.
+    /// Asserts that a membership change is rejected with `text`. Retries while the cluster is unhealthy or
+    /// the response is lost.
     ///
     /// # Panics
-    /// When it is not refused, or for another reason.
+    /// If the change succeeds or is rejected for another reason.
     pub fn refuses(&self, arguments: &[&str], text: &str) {
         self.wait("refusal", || {
             let outcome = self.etcdctl(arguments);
             let is_refused = outcome.stderr.contains(text);
-            let later = outcome.stderr.contains(UNHEALTHY) || is_lost(&outcome);
-            assert!(is_refused || later, "{arguments:?}: {outcome:?}");
+            let should_retry = outcome.stderr.contains(UNHEALTHY) || is_lost(&outcome);
+            assert!(is_refused || should_retry, "{arguments:?}: {outcome:?}");
             is_refused.then_some(())
         });
     }
 
-    /// Runs the official etcdctl on all members that run.
+    /// Runs the official etcdctl against all running members.
     pub fn etcdctl(&self, arguments: &[&str]) -> Outcome {
         self.etcdctl_at(&self.endpoints().join(","), arguments)
     }
 
-    /// Runs the official etcdctl on one member.
-    pub fn etcdctl_on(&self, place: usize, arguments: &[&str]) -> Outcome {
-        self.etcdctl_at(&self.endpoint(place), arguments)
+    /// Runs the official etcdctl against one member.
+    pub fn etcdctl_on(&self, index: usize, arguments: &[&str]) -> Outcome {
+        self.etcdctl_at(&self.endpoint(index), arguments)
     }
 
-    /// Runs the official etcdctl on any endpoints.
+    /// Runs the official etcdctl against the given endpoints.
     pub fn etcdctl_at(&self, endpoints: &str, arguments: &[&str]) -> Outcome {
         let mut command = Command::new(&self.etcdctl);
         command
@@ -107,18 +105,18 @@ impl Cluster {
         run(&mut command, "", COMMAND_LIMIT)
     }
 
-    /// Runs the official etcdctl on all members that run: what it printed. See [`must_on`](Self::must_on).
+    /// Like [`Self::must_on`], against all running members.
     ///
     /// # Panics
-    /// When it fails.
+    /// If the command fails.
     pub fn must(&self, arguments: &[&str]) -> String {
         self.must_at(&self.endpoints().join(","), arguments)
     }
 
-    /// Puts until it is acknowledged: what is under way while a leader dies may be lost, and the client told so.
+    /// Retries a put until it is acknowledged, since requests can fail during a leader change.
     ///
     /// # Panics
-    /// When it never is.
+    /// On timeout.
     pub fn put(&self, key: &str, value: &str) {
         self.wait("acknowledged put", || {
             let outcome = self.etcdctl(&["put", key, value]);
@@ -126,18 +124,18 @@ impl Cluster {
         });
     }
 
-    /// Runs the official etcdctl on one member: what it printed. What may be done twice is repeated when its answer was lost:
-    /// on a busy machine, or one that stands still for seconds, requests time out and the lead moves on by itself.
+    /// Runs the official etcdctl against one member and returns its stdout. Idempotent commands are retried
+    /// after transient errors, because a busy or paused machine causes timeouts and elections.
     ///
     /// # Panics
-    /// When it fails.
-    pub fn must_on(&self, place: usize, arguments: &[&str]) -> String {
-        self.must_at(&self.endpoint(place), arguments)
+    /// If the command fails.
+    pub fn must_on(&self, index: usize, arguments: &[&str]) -> String {
+        self.must_at(&self.endpoint(index), arguments)
     }
 
     fn must_at(&self, endpoints: &str, arguments: &[&str]) -> String {
         let is_repeatable = matches!(arguments, ["put" | "get", ..] | ["member", "list", ..]);
-        self.wait("an answer", || {
+        self.wait("etcdctl to succeed", || {
             let outcome = self.etcdctl_at(endpoints, arguments);
             let again = is_repeatable && is_lost(&outcome);
             assert!(
@@ -149,9 +147,9 @@ impl Cluster {
         })
     }
 
-    /// What a member says of itself; none when it does not answer.
-    pub fn standing(&self, place: usize) -> Option<Standing> {
-        let outcome = self.etcdctl_on(place, &["endpoint", "status", "-w", "json"]);
+    /// Returns the member's status, or `None` if it does not respond.
+    pub fn standing(&self, index: usize) -> Option<Standing> {
+        let outcome = self.etcdctl_on(index, &["endpoint", "status", "-w", "json"]);
         let parsed: serde_json::Value = serde_json::from_str(&outcome.stdout).ok()?;
         let status = parsed.get(0)?.get("Status")?;
         let header = status.get("header")?;
@@ -172,70 +170,70 @@ impl Cluster {
         })
     }
 
-    /// Which member leads, once those that run agree.
+    /// Waits until the running members agree on a leader, and returns its index.
     ///
     /// # Panics
-    /// When they do not agree in time.
+    /// If they do not agree in time.
     pub fn leader(&self) -> usize {
-        let running = (0..self.size()).filter(|&place| self.nodes[place].process.is_some());
+        let running = (0..self.size()).filter(|&index| self.nodes[index].process.is_some());
         self.leader_among(&running.collect::<Vec<_>>())
     }
 
-    /// Which of these members leads, once they agree that one of them does.
+    /// Waits until these members agree that one of them is the leader, and returns its index.
     ///
     /// # Panics
-    /// When they do not agree in time.
-    pub fn leader_among(&self, places: &[usize]) -> usize {
+    /// If they do not agree in time.
+    pub fn leader_among(&self, indexes: &[usize]) -> usize {
         self.wait("a leader", || {
-            let told: Option<Vec<Standing>> =
-                places.iter().map(|&place| self.standing(place)).collect();
-            let told = told?;
-            let leader = told.first()?.leader;
-            let agree = leader != 0 && told.iter().all(|it| it.leader == leader);
-            let at = told.iter().position(|it| it.member == leader)?;
-            agree.then(|| places[at])
+            let statuses: Option<Vec<Standing>> =
+                indexes.iter().map(|&index| self.standing(index)).collect();
+            let statuses = statuses?;
+            let leader = statuses.first()?.leader;
+            let agree = leader != 0 && statuses.iter().all(|it| it.leader == leader);
+            let at = statuses.iter().position(|it| it.member == leader)?;
+            agree.then(|| indexes[at])
         })
     }
 
-    /// Has a member lead. On a busy machine the lead may move on by itself, and is moved once more.
+    /// Transfers leadership to a member, retrying if an election interferes.
     ///
     /// # Panics
-    /// When it never does.
-    pub fn have_lead(&self, place: usize) {
-        self.wait("the lead of that member", || {
-            let leads = self.leader() == place;
+    /// On timeout.
+    pub fn have_lead(&self, index: usize) {
+        self.wait("leadership transfer", || {
+            let leads = self.leader() == index;
             if !leads {
-                // Who leads may change while this is asked for.
-                let _ = self.etcdctl(&["move-leader", &self.id(place)]);
+                // Fails if the leader changes meanwhile; the next poll retries.
+                let _ = self.etcdctl(&["move-leader", &self.id(index)]);
             }
             leads.then_some(())
         });
     }
 
-    /// The id of a member, as etcdctl takes it, once it answers.
+    /// Waits until the member responds, and returns its ID in hex.
     ///
     /// # Panics
-    /// When it never does.
-    pub fn id(&self, place: usize) -> String {
-        let standing = self.wait("an answer about the id", || self.standing(place));
-        format!("{:x}", standing.member)
+    /// On timeout.
+    pub fn id(&self, index: usize) -> String {
+        let status = self.wait("the member's status", || self.standing(index));
+        format!("{:x}", status.member)
     }
 
-    /// Waits until all members that run have the same hash of the same revision, and returns both.
+    /// Waits until all running members report the same hash and revision, and returns both.
     ///
     /// # Panics
-    /// When they do not agree in time.
+    /// If they do not agree in time.
     pub fn same_hash(&self) -> (u64, i64) {
         self.wait("agreement on the hash", || {
-            // Who was held up for long is asked again.
-            let told = self.etcdctl(&["endpoint", "hashkv", "-w", "json"]);
-            let parsed: serde_json::Value = serde_json::from_str(&told.stdout).ok()?;
+            // If a member times out, the next poll retries.
+            let reported = self.etcdctl(&["endpoint", "hashkv", "-w", "json"]);
+            let parsed: serde_json::Value = serde_json::from_str(&reported.stdout).ok()?;
             let members = parsed.as_array()?;
             let hash = |member: &serde_json::Value| {
-                let told = member.get("HashKV")?;
+                let reported = member.get("HashKV")?;
                 Some((
-                    told.get("hash")?.as_u64()?,
-                    told.get("header")?.get("revision")?.as_i64()?,
+                    reported.get("hash")?.as_u64()?,
+                    reported.get("header")?.get("revision")?.as_i64()?,
                 ))
             };
             let hashes: Option<Vec<_>> = members.iter().map(hash).collect();
@@ -247,7 +245,7 @@ impl Cluster {
     }
 }
 
-/// Whether nobody knows what became of what etcdctl asked for, or there was no leader to ask.
+/// Whether the request's outcome is unknown, or there was no leader.
 fn is_lost(outcome: &Outcome) -> bool {
     const TEXTS: [&str; 4] = [
         "etcdserver: request timed out",

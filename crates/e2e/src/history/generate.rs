@@ -1,5 +1,5 @@
-//! Histories from a seed: mostly sensible requests on few keys, so that they meet each other, with
-//! every kind of mistake among them.
+//! Generates request histories from a seed. Most requests are valid and use few keys, so that they interact;
+//! some are invalid.
 
 use bytes::Bytes;
 use kvorum_proto::etcdserverpb::compare::TargetUnion;
@@ -13,7 +13,7 @@ use kvorum_proto::etcdserverpb::{
 use super::Step;
 use crate::dice::Dice;
 
-/// Few keys, neighbours of each other, with the bytes at which intervals end.
+/// Adjacent keys, including the bytes that are special at range boundaries.
 const KEYS: [&[u8]; 12] = [
     b"a",
     b"aa",
@@ -30,9 +30,9 @@ const KEYS: [&[u8]; 12] = [
 ];
 /// Leases that a history may grant.
 const LEASES: [i64; 4] = [1, 2, 7_587_000_000_000_000_000, -5];
-/// Long enough that no lease ends during a test, in seconds.
+/// In seconds; long enough that no lease expires during a test.
 const TTL: i64 = 100_000;
-/// Operations in a list that official servers refuse by default.
+/// One more than etcd's default `--max-txn-ops`.
 const TOO_MANY_OPERATIONS: usize = 129;
 
 /// A history of `length` steps. The same seed gives the same history.
@@ -47,9 +47,8 @@ pub fn history(seed: u64, length: usize) -> Vec<Step> {
 
 struct Generator {
     dice: Dice,
-    /// About the revision that the store may have by now.
     changes: u64,
-    /// The revision that was to be compacted last, where answers are special.
+    /// The last requested compaction revision, an edge case for reads.
     compacted: i64,
 }
 
@@ -100,7 +99,7 @@ impl Generator {
         Bytes::from_static(self.dice.pick(&KEYS))
     }
 
-    /// None, everything behind, all with this prefix, or up to any other key, also a smaller one.
+    /// A single key, unbounded, a prefix, or any other key, even a smaller one.
     fn range_end(&mut self, key: &Bytes) -> Bytes {
         match self.dice.below(8) {
             0..4 => Bytes::new(),
@@ -116,14 +115,13 @@ impl Generator {
         }
     }
 
-    /// Now, some revision that may be compacted or not have come yet, the compacted one itself, or
-    /// a negative number.
+    /// The current, a past, a future or the compacted revision, or a negative number.
     fn revision(&mut self) -> i64 {
         match self.dice.below(20) {
             0..8 => 0,
             8 => self.compacted,
             9 => -1,
-            // Rather late ones: after a compaction the early ones all answer alike.
+            // Prefer recent revisions: compacted ones all give the same error.
             10..18 => (self.changes - self.dice.below(self.changes.min(40))) as i64,
             _ => self.dice.below(self.changes + 2) as i64,
         }
@@ -151,15 +149,15 @@ impl Generator {
     fn put(&mut self) -> PutRequest {
         let ignore_value = self.dice.once_in(10);
         let ignore_lease = self.dice.once_in(10);
-        let keeps = !self.dice.once_in(4);
+        let is_valid = !self.dice.once_in(4);
         PutRequest {
             key: self.key(),
-            value: if ignore_value && keeps {
+            value: if ignore_value && is_valid {
                 Bytes::new()
             } else {
                 self.value()
             },
-            lease: if ignore_lease && keeps || !self.dice.once_in(4) {
+            lease: if ignore_lease && is_valid || !self.dice.once_in(4) {
                 0
             } else {
                 self.lease()
@@ -211,7 +209,7 @@ impl Generator {
         }
     }
 
-    /// Mostly one that a stream can answer: in key order and without bounds.
+    /// Usually valid for streaming: in key order and without revision filters.
     fn streamed_range(&mut self) -> RangeRequest {
         let range = self.range();
         if self.dice.once_in(4) {
@@ -228,7 +226,7 @@ impl Generator {
         }
     }
 
-    /// A value of an enumeration with `known` values, and now and then one that it does not have.
+    /// Usually below `known`, occasionally out of range.
     fn number(&mut self, known: u64) -> i32 {
         if self.dice.once_in(60) {
             42

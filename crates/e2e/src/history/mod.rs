@@ -1,10 +1,8 @@
-//! Random histories of requests, run on two servers that must answer alike.
+//! Differential testing: runs random request histories on two servers and compares the results.
 //!
-//! A history is a list of [`Step`]s made from a seed. Each step runs on both servers, one after
-//! the other; what must be equal is every byte of every response but the ids of cluster and member
-//! and the raft term in its header, every code and text of every error, the hash of the store, and
-//! at the end every event from the compacted revision on. A difference is reported with the
-//! shortest history that still shows it, cut down by leaving out ever smaller parts.
+//! A history is a list of [`Step`]s generated from a seed. Responses must match byte for byte, except for the
+//! cluster ID, member ID and Raft term in the header. So must errors, the store's hash and all events since
+//! the compacted revision. A failing history is shrunk before it is reported.
 
 mod generate;
 mod seen;
@@ -25,12 +23,11 @@ use crate::server::Server;
 pub use generate::history;
 use seen::events;
 
-/// Runs of a history that shortening it may take.
 const SHRINK_RUNS_MAX: usize = 60;
 
 /// One request.
 #[derive(Clone, Debug)]
-#[allow(missing_docs, reason = "the variants are the requests that they carry")]
+#[allow(missing_docs, reason = "variants are named after their requests")]
 pub enum Step {
     Range(RangeRequest),
     RangeStream(RangeRequest),
@@ -78,13 +75,13 @@ impl Step {
     }
 }
 
-/// Two servers did not answer alike.
+/// A case in which the two servers responded differently.
 pub struct Difference {
-    /// The history up to the step in question.
+    /// The history up to and including the differing step.
     pub steps: Vec<Step>,
-    /// What the first server showed.
+    /// The first server's response.
     pub first: String,
-    /// What the second server showed.
+    /// The second server's response.
     pub second: String,
 }
 
@@ -97,12 +94,12 @@ impl fmt::Display for Difference {
     }
 }
 
-/// A way to start one of the two servers, always on empty data.
+/// One of the two servers to compare. It always starts with an empty data directory.
 #[derive(Clone, Copy)]
 pub struct Side<'a> {
     /// Which server.
     pub subject: Subject,
-    /// Its flags beside those for folders and addresses.
+    /// Additional flags.
     pub flags: &'a [&'a str],
 }
 
@@ -112,11 +109,11 @@ impl Side<'_> {
     }
 }
 
-/// Runs a history on both sides: the first difference, made short, or none. The outer none says
-/// that a side is not to be had.
+/// Runs a history on both servers and returns the first difference, shrunk. The outer `None` means that a
+/// binary is unavailable.
 ///
 /// # Errors
-/// When a server cannot be spoken to at all.
+/// A server is unreachable.
 pub fn compare(sides: [Side<'_>; 2], steps: &[Step]) -> Result<Option<Option<Difference>>> {
     let Some(first) = run(sides, steps)? else {
         return Ok(None);
@@ -127,7 +124,7 @@ pub fn compare(sides: [Side<'_>; 2], steps: &[Step]) -> Result<Option<Option<Dif
     shrink(sides, difference).map(|shortest| Some(Some(shortest)))
 }
 
-/// Leaves out parts, ever smaller ones, as long as a difference remains.
+/// Removes ever smaller runs of steps while the servers still differ.
 fn shrink(sides: [Side<'_>; 2], mut found: Difference) -> Result<Difference> {
     let mut runs = 0;
     let mut part = found.steps.len() / 2;

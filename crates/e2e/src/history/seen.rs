@@ -1,4 +1,4 @@
-//! What a server showed, with that left out in which two servers may differ.
+//! Collects responses and removes the parts in which two correct servers may differ.
 
 use std::fmt;
 
@@ -18,12 +18,11 @@ use prost::encoding::decode_varint;
 use super::Step;
 use crate::grpc::{Connection, Failure};
 
-/// Field 1, a message inside: the header stands first in every response.
+/// Tag of field 1, the header, which comes first in every response.
 const HEADER_TAG: u8 = 0x0a;
 
-/// One answer, ready to be compared.
 pub(super) enum Seen {
-    /// The revision of the header, and everything behind the header.
+    /// The header's revision and the bytes after the header.
     Message {
         revision: i64,
         rest: Bytes,
@@ -59,7 +58,6 @@ impl fmt::Display for Seen {
     }
 }
 
-/// Runs one step on one server.
 pub(super) async fn answer(connection: &Connection, step: &Step) -> Seen {
     let bytes = match step {
         Step::RangeStream(request) => merged_stream(connection, request).await,
@@ -71,7 +69,7 @@ pub(super) async fn answer(connection: &Connection, step: &Step) -> Seen {
     }
 }
 
-/// Where the chunks of a stream are cut is free; together they are one response.
+/// Servers may choose different chunk boundaries, so compare the merged response.
 async fn merged_stream(connection: &Connection, request: &RangeRequest) -> Result<Bytes, Failure> {
     let mut stream = connection
         .open_stream("etcdserverpb.KV/RangeStream", request)
@@ -107,7 +105,7 @@ fn seen(step: &Step, mut bytes: Bytes) -> Result<Seen, Failure> {
     })
 }
 
-/// Seconds pass between two servers, and the keys of a lease come in no order.
+/// The remaining TTL depends on timing, and the keys are unordered.
 fn remaining(response: Result<LeaseTimeToLiveResponse, prost::DecodeError>) -> (Bytes, String) {
     let mut response = response.unwrap_or_default();
     response.header = None;
@@ -116,7 +114,7 @@ fn remaining(response: Result<LeaseTimeToLiveResponse, prost::DecodeError>) -> (
     (response.encode_to_vec().into(), format!("{response:?}"))
 }
 
-/// Leases come in the order of their ends, which is no order where all were granted in one second.
+/// Leases are listed by expiry, so the order of leases granted together is arbitrary.
 fn leases(response: Result<LeaseLeasesResponse, prost::DecodeError>) -> (Bytes, String) {
     let mut response = response.unwrap_or_default();
     response.header = None;
@@ -134,7 +132,7 @@ fn unreadable(error: prost::DecodeError) -> Failure {
     Failure::Transport(error.to_string())
 }
 
-/// Cuts the header off, so that the rest can be compared byte by byte.
+/// Removes the header, so that the rest can be compared byte for byte.
 fn take_header(bytes: &mut Bytes) -> Result<ResponseHeader, Failure> {
     if bytes.first() != Some(&HEADER_TAG) {
         return Ok(ResponseHeader::default());
@@ -143,23 +141,23 @@ fn take_header(bytes: &mut Bytes) -> Result<ResponseHeader, Failure> {
     let length = decode_varint(bytes).map_err(unreadable)? as usize;
     if length > bytes.len() {
         return Err(Failure::Transport(
-            "a header longer than its response".to_owned(),
+            "header length exceeds response length".to_owned(),
         ));
     }
     ResponseHeader::decode(bytes.split_to(length)).map_err(unreadable)
 }
 
-/// Every event that the store still has, with earlier pairs, in order.
+/// Returns all uncompacted events in order, with `prev_kv`.
 ///
 /// # Errors
-/// When the watch breaks, or a response ends inside a revision.
+/// The watch fails, or a revision is split across responses.
 pub(super) async fn events(connection: &Connection) -> Result<Vec<Event>> {
     let all = RangeRequest {
         key: Bytes::from_static(b"\0"),
         ..RangeRequest::default()
     };
     let range: RangeResponse = connection.call("etcdserverpb.KV/Range", &all).await?;
-    let current = range.header.context("a response without header")?.revision;
+    let current = range.header.context("response has no header")?.revision;
     match events_from(connection, 1, current).await? {
         Ok(events) => Ok(events),
         Err(compacted) => events_from(connection, compacted, current)
@@ -168,7 +166,7 @@ pub(super) async fn events(connection: &Connection) -> Result<Vec<Event>> {
     }
 }
 
-/// The events from `start` to `end`, or the revision at which the store is compacted.
+/// Returns the events from `start` to `end`, or the compact revision if `start` is compacted.
 async fn events_from(
     connection: &Connection,
     start: i64,
@@ -188,8 +186,7 @@ async fn events_from(
         .open_stream("etcdserverpb.Watch/Watch", &request)
         .await?;
     let mut events: Vec<Event> = Vec::new();
-    // Revision 1 is the empty store: its event never comes. Nor does that of a compacted revision,
-    // when it was one that compaction removes.
+    // Revision 1 is the empty store and has no event. The event at the compact revision may be gone too.
     let mut reached = start.max(1);
     while reached < end {
         let response: WatchResponse = stream.next().await?.context("the watch ended")?;
@@ -202,7 +199,7 @@ async fn events_from(
             .filter_map(|event| Some(event.kv.as_ref()?.mod_revision));
         let (first, last) = (revisions.clone().next(), revisions.last());
         let split = first.is_some_and(|first| first <= reached && !events.is_empty());
-        ensure!(!split, "revision {reached} in two responses");
+        ensure!(!split, "revision {reached} is split across two responses");
         reached = last.unwrap_or(reached);
         events.extend(response.events);
     }

@@ -1,14 +1,14 @@
-//! The judge: pure, and so tested with histories that are wrong on purpose.
+//! The history checker. It is a pure function, so it can be tested with deliberately wrong histories.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::lease_check;
 use super::{Change, Condition, Event, Evidence, Held, Note};
 
-/// Revision of the empty store: the first change is the one after.
+/// Revision of the empty store.
 const FIRST_REVISION: i64 = 1;
 
-/// Everything that the evidence shows to be wrong, one line each, beginning with the property.
+/// Returns one line per violation, prefixed with the name of the violated property.
 pub fn violations(evidence: &Evidence) -> Vec<String> {
     let mut found: Vec<String> = evidence
         .troubles
@@ -21,8 +21,8 @@ pub fn violations(evidence: &Evidence) -> Vec<String> {
     found.extend(not_kept(evidence, &history));
     let unsent = unsent(evidence, &history);
     found.extend(lease_check::violations(evidence, &history, &unsent));
-    for (worker, notes) in evidence.workers.iter().enumerate() {
-        found.extend(not_forward(notes).map(|text| format!("forward: worker {worker}: {text}")));
+    for (worker, operations) in evidence.workers.iter().enumerate() {
+        found.extend(not_forward(operations).map(|text| format!("forward: worker {worker}: {text}")));
     }
     found.extend(evidence.notes().filter_map(not_fresh));
     found.extend(not_state(evidence));
@@ -30,7 +30,6 @@ pub fn violations(evidence: &Evidence) -> Vec<String> {
     found
 }
 
-/// The changes of each revision.
 pub(super) type History<'a> = BTreeMap<i64, BTreeSet<&'a Change>>;
 
 fn by_revision(events: &[Event]) -> History<'_> {
@@ -83,10 +82,10 @@ fn not_alike(evidence: &Evidence) -> Vec<String> {
     found
 }
 
-/// An answer that is older than what was known before it was asked for.
-fn not_fresh(note: &Note) -> Option<String> {
-    let (what, revision, least) = match note {
-        // A write makes a revision of its own.
+/// Reports a response older than a revision that was observed before the request was sent.
+fn not_fresh(operation: &Note) -> Option<String> {
+    let (what, revision, least) = match operation {
+        // A write creates a new revision.
         Note::Write {
             revision: Some(revision),
             floor,
@@ -94,7 +93,7 @@ fn not_fresh(note: &Note) -> Option<String> {
         } => ("write", *revision, *floor + 1),
         Note::Refused {
             revision, floor, ..
-        } => ("refused swap", *revision, *floor),
+        } => ("failed compare-and-swap", *revision, *floor),
         Note::Read {
             revision,
             floor: Some(floor),
@@ -103,10 +102,9 @@ fn not_fresh(note: &Note) -> Option<String> {
         _ => return None,
     };
     (revision < least)
-        .then(|| format!("fresh: a {what} of revision {revision}, not {least} or later"))
+        .then(|| format!("fresh: {what} returned revision {revision}, expected at least {least}"))
 }
 
-/// Swaps that should have been refused, or done.
 fn wrong_conditions(evidence: &Evidence) -> Vec<String> {
     let mut changed: BTreeMap<&str, BTreeMap<i64, bool>> = BTreeMap::new();
     for Event {
@@ -122,20 +120,20 @@ fn wrong_conditions(evidence: &Evidence) -> Vec<String> {
         let found = last.map_or(0, |(revision, is_there)| revision * i64::from(*is_there));
         found == condition.changed_at
     };
-    let wrong = |note: &Note| match note {
+    let wrong = |operation: &Note| match operation {
         Note::Write {
             condition: Some(condition),
             revision: Some(revision),
             ..
         } if !holds(condition, revision - 1) => Some(format!(
-            "condition: done at revision {revision}: {condition:?}"
+            "condition: compare-and-swap wrongly succeeded at revision {revision}: {condition:?}"
         )),
         Note::Refused {
             condition,
             revision,
             ..
         } if holds(condition, *revision) => Some(format!(
-            "condition: refused at revision {revision}: {condition:?}"
+            "condition: compare-and-swap wrongly failed at revision {revision}: {condition:?}"
         )),
         _ => None,
     };
@@ -144,31 +142,31 @@ fn wrong_conditions(evidence: &Evidence) -> Vec<String> {
 
 fn not_kept(evidence: &Evidence, history: &History<'_>) -> Vec<String> {
     let mut found = Vec::new();
-    for note in evidence.notes() {
+    for operation in evidence.notes() {
         let Note::Write {
             changes,
             revision: Some(revision),
             ..
-        } = note
+        } = operation
         else {
             continue;
         };
-        let there = history.get(revision);
-        if there != Some(&changes.iter().collect()) {
+        let actual = history.get(revision);
+        if actual != Some(&changes.iter().collect()) {
             found.push(format!(
-                "kept: {changes:?} at revision {revision}, where {there:?} is"
+                "kept: {changes:?} was acknowledged at revision {revision}, but the history has {actual:?}"
             ));
         }
     }
     found
 }
 
-/// The revisions that no worker's write explains. A change that was not acknowledged may have
-/// happened: it must be there whole or not at all.
+/// Returns the revisions that match no worker's write. An unacknowledged write may have been applied, but
+/// only atomically.
 fn unsent(evidence: &Evidence, history: &History<'_>) -> BTreeSet<i64> {
     let mut sent: BTreeMap<BTreeSet<&Change>, u32> = BTreeMap::new();
-    for note in evidence.notes() {
-        if let Note::Write { changes, .. } = note {
+    for operation in evidence.notes() {
+        if let Note::Write { changes, .. } = operation {
             *sent.entry(changes.iter().collect()).or_default() += 1;
         }
     }
@@ -184,16 +182,16 @@ fn unsent(evidence: &Evidence, history: &History<'_>) -> BTreeSet<i64> {
     unsent
 }
 
-fn not_forward(notes: &[Note]) -> impl Iterator<Item = String> {
+fn not_forward(operations: &[Note]) -> impl Iterator<Item = String> {
     let mut last = FIRST_REVISION;
-    notes.iter().filter_map(move |note| {
-        let (revision, least) = match note {
-            // A write makes a revision of its own.
+    operations.iter().filter_map(move |operation| {
+        let (revision, least) = match operation {
+            // A write creates a new revision.
             Note::Write {
                 revision: Some(revision),
                 ..
             } => (*revision, last + 1),
-            // A lease without keys ends without a revision.
+            // Revoking a lease without keys creates no revision.
             Note::Read {
                 revision,
                 floor: Some(_),
@@ -215,10 +213,10 @@ fn not_forward(notes: &[Note]) -> impl Iterator<Item = String> {
 
 fn not_state(evidence: &Evidence) -> Vec<String> {
     let mut reads: BTreeMap<i64, Vec<&BTreeMap<String, Held>>> = BTreeMap::new();
-    for note in evidence.notes() {
+    for operation in evidence.notes() {
         if let Note::Read {
             revision, state, ..
-        } = note
+        } = operation
         {
             reads.entry(*revision).or_default().push(state);
         }
@@ -231,7 +229,7 @@ fn not_state(evidence: &Evidence) -> Vec<String> {
     for (revision, seen) in reads {
         if revision > last {
             found.push(format!(
-                "state: a read of revision {revision}, and the last is {last}"
+                "state: read at revision {revision}, but the history ends at {last}"
             ));
         }
         while let Some(event) = events.next_if(|event| event.revision <= revision) {
@@ -243,7 +241,7 @@ fn not_state(evidence: &Evidence) -> Vec<String> {
         }
         for wrong in seen.into_iter().filter(|seen| **seen != state) {
             found.push(format!(
-                "state: at revision {revision} {wrong:?} instead of {state:?}"
+                "state: read at revision {revision} returned {wrong:?} instead of {state:?}"
             ));
         }
     }

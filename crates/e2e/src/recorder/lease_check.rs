@@ -1,4 +1,4 @@
-//! The judge of leases: what the notes say of each, and what the history made of it.
+//! Checks the recorded lease operations against the event history.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -6,24 +6,24 @@ use std::time::Duration;
 use super::check::History;
 use super::{Change, Evidence, LATE, Note, Renewal};
 
-/// What the workers know about one lease.
+/// The workers' combined observations of one lease.
 #[derive(Clone, Debug, Default)]
 struct Known {
     granted: bool,
     ttl: Duration,
-    /// Until here it is certain to live, unless it is revoked.
+    /// The lease must not expire before this time.
     lives_until: Duration,
-    /// The last moment at which its time may have begun again.
+    /// The latest time at which it may have been renewed.
     last_begun: Duration,
     revoke_sent: bool,
     revoked_at: Option<i64>,
-    /// A keep-alive was granted although the revoke had been acknowledged.
+    /// A keep-alive succeeded after the revoke was acknowledged.
     alive_after_revoke: bool,
-    /// When the server first said that there is no such lease, without a revoke.
+    /// When the server first reported the lease missing, if no revoke had been sent.
     gone: Option<Duration>,
 }
 
-/// What is wrong about leases; also the revisions of `unsent` that are not the end of one.
+/// Also reports revisions in `unsent` that no lease expiry or revoke explains.
 pub(super) fn violations(
     evidence: &Evidence,
     history: &History<'_>,
@@ -49,8 +49,8 @@ pub(super) fn violations(
 
 fn known(evidence: &Evidence) -> BTreeMap<i64, Known> {
     let mut leases: BTreeMap<i64, Known> = BTreeMap::new();
-    for note in evidence.notes() {
-        match note {
+    for operation in evidence.notes() {
+        match operation {
             Note::Grant { lease, sent, ttl } => {
                 let known = leases.entry(*lease).or_default();
                 if let Some(ttl) = ttl {
@@ -89,7 +89,7 @@ fn known(evidence: &Evidence) -> BTreeMap<i64, Known> {
     leases
 }
 
-/// Goes through the history and returns the keys that hang on each lease at its end.
+/// Returns the keys attached to each lease at the end of the history.
 fn replay(
     evidence: &Evidence,
     history: &History<'_>,
@@ -104,21 +104,21 @@ fn replay(
         .chain(evidence.others.iter().flatten())
     {
         let at = arrived.entry(event.revision).or_insert(event.at);
-        // Whoever was told first knows best when it had happened.
+        // The earliest arrival is the tightest upper bound on when it happened.
         *at = event.at.min(*at);
     }
     let mut revokes = BTreeSet::new();
     for (lease, known) in known {
         revokes.extend(known.revoked_at.map(|at| (at, *lease)));
     }
-    let mut tied = Tied::default();
+    let mut attachments = Tied::default();
     let mut ended = BTreeSet::new();
     for (revision, changes) in history {
-        tied.expect_revoked(&mut revokes, *revision, found);
+        attachments.expect_revoked(&mut revokes, *revision, found);
         if unsent.contains(revision) {
-            let Some(lease) = tied.lease_with_exactly(changes) else {
+            let Some(lease) = attachments.lease_with_exactly(changes) else {
                 found.push(format!(
-                    "sent: nobody sent {changes:?} at revision {revision}"
+                    "sent: no worker sent {changes:?} at revision {revision}"
                 ));
                 continue;
             };
@@ -133,7 +133,7 @@ fn replay(
             }
         }
         for change in changes {
-            tied.apply(change);
+            attachments.apply(change);
             let revoked = known.get(&change.lease).and_then(|known| known.revoked_at);
             if ended.contains(&change.lease) || revoked.is_some_and(|at| at < *revision) {
                 found.push(format!(
@@ -142,11 +142,10 @@ fn replay(
             }
         }
     }
-    tied.expect_revoked(&mut revokes, i64::MAX, found);
-    tied.keys_of
+    attachments.expect_revoked(&mut revokes, i64::MAX, found);
+    attachments.keys_of
 }
 
-/// Which keys hang on which lease.
 #[derive(Default)]
 struct Tied {
     lease_of: BTreeMap<String, i64>,
@@ -169,8 +168,8 @@ impl Tied {
         }
     }
 
-    /// An acknowledged revoke has deleted every key by its own revision: checks those of `revokes`
-    /// (revision and lease) that come before `revision`, and takes them out.
+    /// An acknowledged revoke must have deleted all keys by its revision. Checks and removes the `(revision,
+    /// lease)` entries that precede `revision`.
     fn expect_revoked(
         &self,
         revokes: &mut BTreeSet<(i64, i64)>,
@@ -187,7 +186,7 @@ impl Tied {
         }
     }
 
-    /// The lease whose end these changes are: deletes of all its keys, and of nothing else.
+    /// Returns the lease if `changes` delete exactly its keys.
     fn lease_with_exactly(&self, changes: &BTreeSet<&Change>) -> Option<i64> {
         let lease = *self.lease_of.get(&changes.first()?.key)?;
         let all_deleted = changes.iter().all(|change| change.value.is_none());
@@ -204,28 +203,28 @@ fn wrong_at_the_end(
     let ending = &evidence.ending;
     let mut found = Vec::new();
     for (lease, known) in known {
-        let there = ending.leases.contains_key(lease);
-        if known.granted && !known.revoke_sent && !there && known.lives_until > ending.at {
+        let exists = ending.leases.contains_key(lease);
+        if known.granted && !known.revoke_sent && !exists && known.lives_until > ending.at {
             found.push(format!(
                 "leases: {lease} is gone and should live until {:?}",
                 known.lives_until
             ));
         }
-        if known.revoked_at.is_some() && there {
-            found.push(format!("revoked: {lease} is there at the end"));
+        if known.revoked_at.is_some() && exists {
+            found.push(format!("revoked: lease {lease} still exists at the end"));
         }
-        let begun = known.last_begun.max(ending.last_start);
-        let limit = known.lives_until.max(begun + known.ttl) + LATE;
-        if known.granted && there && limit < ending.at {
+        let renewed = known.last_begun.max(ending.last_start);
+        let limit = known.lives_until.max(renewed + known.ttl) + LATE;
+        if known.granted && exists && limit < ending.at {
             found.push(format!(
-                "late: {lease} is there at {:?}, its time was over before {limit:?}",
+                "late: lease {lease} still exists at {:?} but should have expired by {limit:?}",
                 ending.at
             ));
         }
     }
     for (lease, keys) in &ending.leases {
         if !known.contains_key(lease) {
-            found.push(format!("leases: nobody asked for {lease}"));
+            found.push(format!("leases: no worker requested lease {lease}"));
         }
         let expected = attached.get(lease).cloned().unwrap_or_default();
         if *keys != expected {
@@ -237,7 +236,7 @@ fn wrong_at_the_end(
     for (lease, keys) in attached {
         if !ending.leases.contains_key(lease) {
             found.push(format!(
-                "attached: {keys:?} hang on {lease}, which is not there"
+                "attached: {keys:?} are attached to lease {lease}, which does not exist"
             ));
         }
     }

@@ -1,4 +1,4 @@
-//! The load: workers and a watcher on a thread of their own, which go on through every kill.
+//! The workload: workers and watchers on a background thread, which keep running through server failures.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -19,48 +19,46 @@ use super::worker::{self, SHORT_TTL, Worker};
 use super::{Change, Ending, Event, Evidence, LATE, Note};
 use crate::grpc::{self, Connection, Failure, block_on};
 
-/// Workers that write small values to a lone member.
+/// Workers that write small values to a single-member cluster.
 const WORKERS: u64 = 4;
-/// The same for a cluster.
+/// Workers that write small values to a multi-member cluster.
 const CLUSTER_WORKERS: u64 = 8;
-/// Least time between two requests of a worker of a cluster: the load is to be there, not to fill the machine.
+/// Minimum interval between a worker's requests, so that the workload does not saturate the machine.
 const CLUSTER_BEAT: Duration = Duration::from_millis(12);
-/// How long a worker of a cluster waits for an answer before it turns to another member.
+/// After this timeout a worker switches to another member.
 const CLUSTER_PATIENCE: Duration = Duration::from_secs(1);
-/// gRPC code of a member that does not serve, now or any more.
+/// gRPC status code.
 const UNAVAILABLE: u32 = 14;
-/// The end of the load may take so long when members answer slowly.
+/// Timeout for the final read and for each watcher to catch up.
 const END_LIMIT: Duration = Duration::from_secs(120);
-/// Workers that write large values, where these are asked for.
+/// Additional workers for medium or large values.
 const LARGE_WORKERS: u64 = 3;
-/// Pause before the next try to reach a server that is being killed and started.
 const RETRY: Duration = Duration::from_millis(5);
-/// Pause between two looks: at leases that are about to end, and whether a watcher has seen everything.
+/// For lease expiry and watcher completion.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Which values are written.
+/// The size of the values written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Size {
     /// A few bytes each.
     Small,
-    /// Some workers write values of 32 KiB beside the small ones, so that the state gets files.
+    /// Additional workers write 32 KiB values, so that segment files are created.
     Medium,
-    /// Some workers write values of 1 MiB beside the small ones, so that log files fill up.
+    /// Additional workers write 1 MiB values, so that WAL files fill up.
     Large,
 }
 
-/// What workers, watcher and the test tell each other.
+/// State shared by workers, watchers and the test.
 pub(super) struct Shared {
     started: Instant,
-    /// Where the members that may be asked serve clients.
+    /// Client addresses of the members to use.
     members: Mutex<Vec<SocketAddr>>,
     /// How many workers write small values.
     pub(super) workers: u64,
-    /// How long a worker waits for an answer.
     pub(super) patience: Duration,
-    /// Least time between two requests of a worker.
+    /// Minimum interval between a worker's requests.
     beat: Duration,
-    /// The average rate below which workers ignore `beat`; 0 for never.
+    /// Workers ignore `request_interval` while the average rate is below this. 0 disables that.
     writes_per_second: u64,
     pub(super) stop: AtomicBool,
     pub(super) uses_leases: AtomicBool,
@@ -68,21 +66,21 @@ pub(super) struct Shared {
     pub(super) answered: AtomicU64,
     /// Writes acknowledged so far.
     acknowledged: AtomicU64,
-    /// When the last one was, and the longest time without any, in milliseconds from the start.
+    /// Time of the last acknowledgment since the start, and the longest gap between two, in milliseconds.
     acknowledged_at: AtomicU64,
     longest_gap: AtomicU64,
-    /// The highest revision that anybody was told of.
+    /// The highest revision in any response or event.
     known: AtomicI64,
-    /// Revision up to which each watcher has seen everything.
+    /// The last revision received by each watcher.
     watched: Vec<AtomicI64>,
-    /// Deletes seen of keys that only the expiry of a lease deletes.
+    /// Keys deleted by lease expiry.
     expired: AtomicU64,
-    /// Revision at which the watcher may stop; 0 before that is known.
+    /// Revision at which the watchers stop; 0 until it is known.
     last: AtomicI64,
 }
 
 impl Shared {
-    /// For a cluster.
+    /// Uses the defaults for a multi-member cluster.
     fn new(members: &[SocketAddr]) -> Self {
         Self {
             started: Instant::now(),
@@ -104,12 +102,10 @@ impl Shared {
         }
     }
 
-    /// Time since the start of the load.
     pub(super) fn now(&self) -> Duration {
         self.started.elapsed()
     }
 
-    /// A write was acknowledged.
     pub(super) fn acknowledge(&self) {
         let now = self.now().as_millis() as u64;
         let before = self.acknowledged_at.swap(now, Ordering::Relaxed);
@@ -126,7 +122,6 @@ impl Shared {
         self.known.fetch_max(revision, Ordering::Relaxed);
     }
 
-    /// Revision up to which every watcher has seen everything.
     pub(super) fn watched(&self) -> i64 {
         let all = self.watched.iter().map(|one| one.load(Ordering::Relaxed));
         all.min().unwrap_or_default()
@@ -138,30 +133,30 @@ impl Shared {
     }
 
     pub(super) fn beat(&self) -> Interval {
-        let mut beat = interval(self.beat);
-        beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        beat
+        let mut ticker = interval(self.beat);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        ticker
     }
 
-    fn member(&self, place: usize) -> SocketAddr {
-        let members = self.members.lock().expect("nobody panics with it");
-        members[place % members.len()]
+    fn member(&self, index: usize) -> SocketAddr {
+        let members = self.members.lock().expect("mutex poisoned");
+        members[index % members.len()]
     }
 }
 
-/// A running load.
+/// A running workload that records its requests and events.
 pub struct Load {
     shared: Arc<Shared>,
     thread: JoinHandle<Evidence>,
 }
 
 impl Load {
-    /// Starts workers and watcher against the server on `port`. The same seed chooses the same
-    /// requests; how they meet is up to the machine.
+    /// Starts workers and a watcher against the server on `port`. The seed determines the requests but not
+    /// their interleaving.
     pub fn start(port: u16, seed: u64, size: Size) -> Self {
         let shared = Shared {
             workers: WORKERS,
-            // Calls have a limit of their own.
+            // Let the call's own timeout fire first.
             patience: 2 * grpc::LIMIT,
             beat: Duration::from_nanos(1),
             ..Shared::new(&[(Ipv4Addr::LOCALHOST, port).into()])
@@ -169,13 +164,13 @@ impl Load {
         Self::start_with(shared, seed, size)
     }
 
-    /// The same against members of a cluster, with a watcher for each.
+    /// Starts the workload against a cluster, with one watcher per member.
     pub fn start_on(members: &[SocketAddr], seed: u64) -> Self {
         Self::start_with(Shared::new(members), seed, Size::Small)
     }
 
-    /// Like [`start_on`](Self::start_on), but workers skip their pauses while the average is below `writes_per_second`, and
-    /// send puts in place of lease requests until [`use_leases`](Self::use_leases).
+    /// Starts the workload against a cluster. Workers skip their pauses while the average is below
+    /// `writes_per_second`, and send puts instead of lease requests until [`use_leases`](Self::use_leases).
     pub fn start_at_rate(members: &[SocketAddr], seed: u64, writes_per_second: u64) -> Self {
         let shared = Shared {
             writes_per_second,
@@ -197,12 +192,12 @@ impl Load {
         Self { shared, thread }
     }
 
-    /// From now on these members may be asked. Who talks to another one goes on until that fails.
+    /// Sets the members for new connections. Existing connections are used until they fail.
     pub fn turn_to(&self, members: &[SocketAddr]) {
-        *self.shared.members.lock().expect("nobody panics with it") = members.to_vec();
+        *self.shared.members.lock().expect("mutex poisoned") = members.to_vec();
     }
 
-    /// The longest time for which no write was acknowledged since this was asked last.
+    /// Returns the longest interval without an acknowledged write since the last call.
     pub fn take_longest_gap(&self) -> Duration {
         Duration::from_millis(self.shared.longest_gap.swap(0, Ordering::Relaxed))
     }
@@ -217,25 +212,24 @@ impl Load {
         self.shared.acknowledged.load(Ordering::Relaxed)
     }
 
-    /// The highest revision that anybody was told of.
+    /// The highest revision in any response or event.
     pub fn known(&self) -> i64 {
         self.shared.known()
     }
 
-    /// Keys that the watcher saw vanish because their lease had expired.
+    /// The number of keys deleted by lease expiry so far.
     pub fn expired(&self) -> u64 {
         self.shared.expired.load(Ordering::Relaxed)
     }
 
-    /// Stops the workers, waits for the leases that are about to end, reads everything once more,
-    /// lets the watcher come to the end, and returns what all of them noted. The server must be
-    /// running, and it must not have been started since.
+    /// Stops the workers, waits for short leases to expire, reads the final state, lets the watchers catch up
+    /// and returns the recording. The server must stay up during this call.
     ///
     /// # Panics
-    /// When the load itself panicked.
+    /// If the workload panicked.
     pub fn finish(self) -> Evidence {
         self.shared.stop.store(true, Ordering::Relaxed);
-        self.thread.join().expect("the load ends by itself")
+        self.thread.join().expect("workload thread panicked")
     }
 }
 
@@ -254,7 +248,7 @@ async fn run(seed: u64, size: Size, shared: Arc<Shared>) -> Evidence {
     for worker in workers {
         evidence
             .workers
-            .push(worker.await.expect("a worker ends by itself"));
+            .push(worker.await.expect("worker panicked"));
     }
     let last_start = shared.now();
     match ending(&shared).await {
@@ -270,19 +264,19 @@ async fn run(seed: u64, size: Size, shared: Arc<Shared>) -> Evidence {
             };
         }
         Err(failure) => {
-            evidence.troubles.push(format!("the last read: {failure}"));
-            // The watchers need not wait for what nobody knows.
+            evidence.troubles.push(format!("final read failed: {failure}"));
+            // The final revision is unknown, so let the watchers stop now.
             shared.last.store(1, Ordering::Relaxed);
         }
     }
     for (number, watcher) in watchers.into_iter().enumerate() {
         let watched = timeout(END_LIMIT, watcher).await;
         let Ok(watched) = watched else {
-            let trouble = format!("watcher {number} does not come to the end");
+            let trouble = format!("watcher {number} did not reach the final revision");
             evidence.troubles.push(trouble);
             continue;
         };
-        let (events, troubles) = watched.expect("the watcher ends by itself");
+        let (events, troubles) = watched.expect("watcher panicked");
         match number {
             0 => evidence.events = events,
             _ => evidence.others.push(events),
@@ -294,13 +288,13 @@ async fn run(seed: u64, size: Size, shared: Arc<Shared>) -> Evidence {
 
 type Leases = BTreeMap<i64, BTreeSet<String>>;
 
-/// Waits until no short lease is left, or for as long as the last one may take; then reads all.
+/// Waits until all short leases have expired or are overdue, then reads all keys and leases.
 async fn ending(shared: &Shared) -> Result<(Note, Leases), Failure> {
     let limit = shared.now() + END_LIMIT;
-    let mut place = 0;
+    let mut index = 0;
     loop {
-        match ending_at(shared.member(place), shared).await {
-            Err(_) if shared.now() < limit => place += 1,
+        match ending_at(shared.member(index), shared).await {
+            Err(_) if shared.now() < limit => index += 1,
             ended => return ended,
         }
         sleep(RETRY).await;
@@ -320,7 +314,7 @@ async fn ending_at(member: SocketAddr, shared: &Shared) -> Result<(Note, Leases)
     }
 }
 
-/// Every lease with its keys, and whether there is a short one.
+/// Also returns whether a short lease remains.
 async fn leases(connection: &Connection) -> Result<(Leases, bool), Failure> {
     let request = LeaseLeasesRequest::default();
     let list: LeaseLeasesResponse = connection
@@ -336,7 +330,7 @@ async fn leases(connection: &Connection) -> Result<(Leases, bool), Failure> {
         let one: LeaseTimeToLiveResponse = connection
             .call("etcdserverpb.Lease/LeaseTimeToLive", &request)
             .await?;
-        // -1 tells of a lease that has ended since it was listed.
+        // -1 means that the lease expired after it was listed.
         if one.ttl >= 0 {
             short_left |= one.granted_ttl < 2 * SHORT_TTL.as_secs() as i64;
             leases.insert(lease.id, one.keys.iter().map(worker::text).collect());
@@ -347,46 +341,46 @@ async fn leases(connection: &Connection) -> Result<(Leases, bool), Failure> {
     Ok((leases, short_left))
 }
 
-/// Tries one member after the other until there is a connection; none when the load is to stop.
-pub(super) async fn connect(place: &mut usize, shared: &Shared) -> Option<Connection> {
+/// Returns `None` once the workload is stopping.
+pub(super) async fn connect(index: &mut usize, shared: &Shared) -> Option<Connection> {
     while !shared.stop.load(Ordering::Relaxed) {
-        let opened = timeout(shared.patience, Connection::open_at(shared.member(*place))).await;
+        let opened = timeout(shared.patience, Connection::open_at(shared.member(*index))).await;
         if let Ok(Ok(connection)) = opened {
             return Some(connection);
         }
-        *place += 1;
+        *index += 1;
         sleep(RETRY).await;
     }
     None
 }
 
-/// Follows the store from its first change, through every fault, to the revision of the last read.
+/// Watches from the first to the final revision, reconnecting after faults. Returns events and errors.
 async fn watch(number: usize, shared: Arc<Shared>) -> (Vec<Event>, Vec<String>) {
     let mut events = Vec::new();
-    let mut troubles = Vec::new();
-    let mut place = number;
+    let mut errors = Vec::new();
+    let mut index = number;
     // 1 is the empty store.
     let mut seen = 1;
     while shared.last.load(Ordering::Relaxed) == 0 || seen < shared.last.load(Ordering::Relaxed) {
-        match follow(place, &shared, number, &mut seen, &mut events).await {
+        match follow(index, &shared, number, &mut seen, &mut events).await {
             Ok(()) | Err(Failure::Transport(_)) => sleep(RETRY).await,
-            // A member that ends says so.
+            // The member is shutting down.
             Err(Failure::Status {
                 code: UNAVAILABLE, ..
             }) => sleep(RETRY).await,
             Err(failure) => {
-                troubles.push(format!("the watch from {}: {failure}", seen + 1));
+                errors.push(format!("watch from revision {} failed: {failure}", seen + 1));
                 break;
             }
         }
-        place += 1;
+        index += 1;
     }
-    (events, troubles)
+    (events, errors)
 }
 
-/// One watch, from the revision after the last one seen until the connection breaks or the end.
+/// Watches from `seen + 1` until the connection breaks or the final revision arrives.
 async fn follow(
-    place: usize,
+    index: usize,
     shared: &Shared,
     number: usize,
     seen: &mut i64,
@@ -401,20 +395,20 @@ async fn follow(
     let request = WatchRequest {
         request_union: Some(RequestUnion::CreateRequest(create)),
     };
-    let connection = Connection::open_at(shared.member(place)).await?;
+    let connection = Connection::open_at(shared.member(index)).await?;
     let mut stream = connection
         .open_stream("etcdserverpb.Watch/Watch", &request)
         .await?;
-    let mut heard = shared.now();
+    let mut last_response_at = shared.now();
     loop {
         let last = shared.last.load(Ordering::Relaxed);
         if last != 0 && *seen >= last {
             return Ok(());
         }
-        // Whoever has seen everything is not told so by another event.
+        // Poll, because no event wakes a watcher that has already caught up.
         let Ok(response) = timeout(LOOK, stream.next::<WatchResponse>()).await else {
-            if shared.now() > heard + grpc::LIMIT {
-                return Err(Failure::Transport("the member is silent".to_owned()));
+            if shared.now() > last_response_at + grpc::LIMIT {
+                return Err(Failure::Transport("watch timed out".to_owned()));
             }
             continue;
         };
@@ -422,7 +416,7 @@ async fn follow(
             return Ok(());
         };
         let at = shared.now();
-        heard = at;
+        last_response_at = at;
         if response.canceled {
             let message = format!("cancelled: {}", response.cancel_reason);
             return Err(Failure::Status { code: 0, message });

@@ -1,33 +1,28 @@
-//! Writes while servers are being hurt, and a judge of what is left afterwards.
+//! Records a workload during fault injection and checks the resulting history.
 //!
-//! Workers write, read, swap, grant, keep alive, revoke and compact without pause, and note for each
-//! request what they sent and what came back. A write that got no answer may have happened or not.
-//! A watcher over all keys resumes where it stood after each kill; as every revision is a change,
-//! its events are the whole history of the store, and everything that the workers saw can be held
-//! against them. With several members each worker goes to the next one when an answer fails to come,
-//! and there is a watcher for each member, which does the same.
+//! Workers continuously put, read, compare-and-swap, compact and use leases, recording each request and
+//! response. A write without a response may or may not have been applied. A watcher on all keys resumes after
+//! each fault, so its events form the store's complete history, against which the workers' observations are
+//! checked. In a cluster there is one watcher per member, and workers and watchers fail over to the next
+//! member.
 //!
-//! - **kept**: an acknowledged write is in the history, at the revision of its answer, whole and
-//!   with its lease;
-//! - **sent**: every event was sent by somebody, and a value at most once; or it is the end of a
-//!   lease, which deletes exactly the keys that hang on it, at one revision;
-//! - **forward**: no worker ever sees the store's revision go back;
-//! - **once**: the watcher sees every revision once, in order, without a gap;
-//! - **alike**: all watchers see the same events, whichever members they were connected to;
-//! - **fresh**: a write, a swap or a linearizable read is of no revision older than any that anybody
-//!   had been told of when it was sent: with **state** and **kept**, that is linearizability;
-//! - **state**: a read, serializable or not, shows exactly what the history up to its revision makes,
-//!   and is of a revision that the history reaches;
-//! - **condition**: a swap was done or refused as the history before it demands;
-//! - **early**: a lease lives for its whole time after the last acknowledged keep-alive;
-//! - **revoked**: a lease whose revoke was acknowledged is gone with its keys, for good;
-//! - **late**: a lease that nobody keeps alive is gone within a bounded time, also when the server
-//!   was killed meanwhile;
-//! - **leases**: the server lists every living lease at the end, and no other;
-//! - **attached**: the keys of each lease at the end are those that the history attached to it.
+//! - **kept**: every acknowledged write is in the history at its revision, complete and with its lease.
+//! - **sent**: every revision matches one write sent by a worker, or deletes exactly the keys of one lease.
+//! - **forward**: no worker sees the revision decrease.
+//! - **once**: the watcher sees each revision once, in order and without gaps.
+//! - **alike**: all watchers see the same events.
+//! - **fresh**: no write, swap or linearizable read returns a revision older than one observed before it was
+//!   sent. With **state** and **kept**, this implies linearizability.
+//! - **state**: every read, even a serializable one, matches the history at its revision.
+//! - **condition**: every swap succeeds or fails as the preceding history requires.
+//! - **early**: a lease lives for its full TTL after the last acknowledged keep-alive.
+//! - **revoked**: after an acknowledged revoke, the lease and its keys never reappear.
+//! - **late**: an abandoned lease expires within a bounded time, even across restarts.
+//! - **leases**: at the end, the server lists exactly the live leases.
+//! - **attached**: at the end, each lease has the keys that the history attached to it.
 //!
-//! Times are taken on the side that makes a rule sure: a lease may end one lifetime after the
-//! keep-alive was *sent*, and an end has happened at the latest when its event *arrived*.
+//! Timing is conservative: a TTL counts from when the keep-alive was *sent*, and an expiry from when its
+//! event *arrived*.
 
 mod check;
 mod lease_check;
@@ -42,108 +37,109 @@ use std::time::Duration;
 pub use check::violations;
 pub use load::{Load, Size};
 
-/// How often the crash test kills the server in each way where nothing else is said.
+/// Default number of kills per crash scenario.
 pub const KILLS: u32 = 8;
-/// How long after its time a lease may still be there: a new leader adds an election timeout, ended
-/// leases are looked for twice a second, and the machine is busy.
+/// How long a lease may outlive its TTL. Covers the election timeout that a new leader adds, the 500 ms
+/// expiry scan and a busy machine.
 pub const LATE: Duration = Duration::from_secs(10);
 
-/// What a swap asks first: whether a key was last changed at a revision.
+/// The condition of a compare-and-swap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Condition {
     /// The key.
     pub key: String,
-    /// Revision of its last change; 0 asks for a key that is not there.
+    /// Expected mod revision; 0 if the key must not exist.
     pub changed_at: i64,
 }
 
-/// What one write would change at one key.
+/// A put or delete of one key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Change {
     /// The key.
     pub key: String,
     /// The new value, or none for a delete.
     pub value: Option<String>,
-    /// The lease that the key hangs on from now on; 0 is none.
+    /// The lease to attach the key to, or 0.
     pub lease: i64,
 }
 
 /// A value and the lease of its key, or 0.
 pub type Held = (String, i64);
 
-/// What a worker noted about one request. Times count from the start of the load.
+/// A request and its outcome. Times are relative to the start of the workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Note {
-    /// A put, or a transaction of several. `revision` is that of the answer, or none without one.
+    /// A put or a transaction.
     Write {
-        /// On which it was to be done, or none.
+        /// The condition, if this is a compare-and-swap.
         condition: Option<Condition>,
-        /// Everything that it changes.
+        /// The puts and deletes.
         changes: Vec<Change>,
-        /// The highest revision that anybody had been told of when it was sent; 0 is none.
+        /// The highest revision observed by any client before the request was sent, or 0.
         floor: i64,
-        /// Revision of the answer.
+        /// The response's revision, or `None` if there was no response.
         revision: Option<i64>,
     },
-    /// A swap that was answered and not done.
+    /// A compare-and-swap whose condition did not hold.
     Refused {
-        /// What did not hold.
+        /// The failed condition.
         condition: Condition,
-        /// As of a write.
+        /// The highest revision observed before the request was sent.
         floor: i64,
-        /// Revision of the answer.
+        /// The response's revision.
         revision: i64,
     },
-    /// A read of everything.
+    /// A read of all keys.
     Read {
-        /// Revision of the answer.
+        /// The response's revision.
         revision: i64,
-        /// As of a write; none for a serializable read, which may be as old as it likes.
+        /// The highest revision observed before the request was sent. `None` for serializable reads, which
+        /// may be stale.
         floor: Option<i64>,
-        /// What every key holds.
+        /// The keys returned.
         state: BTreeMap<String, Held>,
     },
-    /// A lease that was asked for.
+    /// A lease grant.
     Grant {
-        /// Its id.
+        /// Lease ID.
         lease: i64,
         /// When the request was sent.
         sent: Duration,
-        /// The lifetime of the answer, or none without one.
+        /// The granted TTL, or `None` if there was no response.
         ttl: Option<Duration>,
     },
-    /// A keep-alive, or a put that told whether the lease is there.
+    /// A keep-alive, or a put that failed because the lease did not exist.
     Renew {
-        /// Its id.
+        /// Lease ID.
         lease: i64,
         /// When the request was sent.
         sent: Duration,
-        /// When the answer came, or the news that none will.
+        /// When the response arrived or the request failed.
         got: Duration,
-        /// What the server said.
+        /// The result.
         answer: Renewal,
     },
     /// A revoke.
     Revoke {
-        /// The lease.
+        /// Lease ID.
         lease: i64,
-        /// Revision of the answer, or none without one.
+        /// The response's revision, or `None` if there was no response.
         revision: Option<i64>,
     },
 }
 
-/// What the server said about a lease.
+/// The result of a keep-alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Renewal {
-    /// It lives on for this long.
+    /// Renewed with this TTL.
     Alive(Duration),
     /// There is no such lease.
     Gone,
-    /// Nothing.
+    /// No response.
     Unknown,
 }
 
-/// One event of the watcher.
+/// A watch event with its arrival time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     /// Revision of the change.
@@ -154,29 +150,29 @@ pub struct Event {
     pub change: Change,
 }
 
-/// What the server lists when all is over.
+/// The leases that exist at the end of the workload.
 #[derive(Clone, Debug, Default)]
 pub struct Ending {
     /// Each lease and its keys.
     pub leases: BTreeMap<i64, BTreeSet<String>>,
     /// When they were listed.
     pub at: Duration,
-    /// When the server had last become ready, at the latest.
+    /// Upper bound on the time at which the server last became ready.
     pub last_start: Duration,
 }
 
-/// Everything that was noted.
+/// Everything recorded during a workload.
 #[derive(Clone, Debug, Default)]
 pub struct Evidence {
-    /// Notes of each worker, in the order of its requests.
+    /// Each worker's operations, in request order.
     pub workers: Vec<Vec<Note>>,
-    /// Events in the order in which the first watcher got them.
+    /// The first watcher's events, in arrival order.
     pub events: Vec<Event>,
-    /// And what each of the other watchers got.
+    /// The events of each other watcher.
     pub others: Vec<Vec<Event>>,
-    /// What was there at the end.
+    /// The leases at the end.
     pub ending: Ending,
-    /// What went wrong in ways that have no place above.
+    /// Errors that kept the workload from completing.
     pub troubles: Vec<String>,
 }
 

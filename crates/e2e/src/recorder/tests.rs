@@ -1,4 +1,4 @@
-//! Wrong histories: each breaks one property, and the judge names it.
+//! Each test corrupts a valid history and expects the checker to report the violated property.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use super::{Change, Condition, Ending, Event, Evidence, LATE, Note, Renewal, vio
 
 const TTL: Duration = Duration::from_secs(10);
 
-/// `-` as value is a delete.
+/// The value `-` means a delete.
 fn change(key: &str, value: &str) -> Change {
     hung(key, value, 0)
 }
@@ -21,7 +21,7 @@ fn hung(key: &str, value: &str, lease: i64) -> Change {
 }
 
 fn write(changes: &[Change], revision: i64) -> Note {
-    // 0 stands for a write without an answer.
+    // 0 means that there was no response.
     Note::Write {
         condition: None,
         changes: changes.to_vec(),
@@ -39,21 +39,20 @@ fn read(revision: i64, state: &[(&str, &str)]) -> Note {
     }
 }
 
-/// Sent when somebody had been told of that revision.
-fn later(mut note: Note, known: i64) -> Note {
-    match &mut note {
+fn later(mut operation: Note, known: i64) -> Note {
+    match &mut operation {
         Note::Write { floor, .. } | Note::Refused { floor, .. } => *floor = known,
         Note::Read { floor, .. } => *floor = Some(known),
         _ => {}
     }
-    note
+    operation
 }
 
-fn serializable(mut note: Note) -> Note {
-    if let Note::Read { floor, .. } = &mut note {
+fn serializable(mut operation: Note) -> Note {
+    if let Note::Read { floor, .. } = &mut operation {
         *floor = None;
     }
-    note
+    operation
 }
 
 fn condition(key: &str, changed_at: i64) -> Condition {
@@ -64,14 +63,14 @@ fn condition(key: &str, changed_at: i64) -> Condition {
 }
 
 fn swap(key: &str, changed_at: i64, value: &str, revision: i64) -> Note {
-    let mut note = write(&[change(key, value)], revision);
+    let mut operation = write(&[change(key, value)], revision);
     if let Note::Write {
         condition: asked, ..
-    } = &mut note
+    } = &mut operation
     {
         *asked = Some(condition(key, changed_at));
     }
-    note
+    operation
 }
 
 fn refused(key: &str, changed_at: i64, revision: i64) -> Note {
@@ -90,7 +89,7 @@ fn grant(lease: i64, sent: u64) -> Note {
     }
 }
 
-/// Sent at that second and answered at once.
+/// The response arrives immediately. `sent` is in seconds.
 fn renew(lease: i64, sent: u64, answer: Renewal) -> Note {
     let sent = Duration::from_secs(sent);
     Note::Renew {
@@ -108,7 +107,7 @@ fn revoke(lease: i64, revision: i64) -> Note {
     }
 }
 
-/// It arrives at the second that is its revision.
+/// The arrival time in seconds equals the revision.
 fn event(revision: i64, key: &str, value: &str) -> Event {
     event_of(revision, change(key, value))
 }
@@ -121,7 +120,7 @@ fn event_of(revision: i64, change: Change) -> Event {
     }
 }
 
-/// Two workers, a transaction, a delete, a write that was lost and one that was not.
+/// Two workers, a transaction, a delete, and two unacknowledged writes of which one was applied.
 fn good() -> Evidence {
     Evidence {
         workers: vec![
@@ -149,8 +148,8 @@ fn good() -> Evidence {
     }
 }
 
-/// Three leases. 20 is kept alive at 4 and ends at 14 or later; 30 is revoked; 40 lives on, and
-/// one of its two keys has left it.
+/// Lease 20 is renewed at 4 s and expires at 14 s. Lease 30 is revoked. Lease 40 survives, with one of its
+/// two keys detached.
 fn good_leases() -> Evidence {
     Evidence {
         workers: vec![vec![
@@ -185,7 +184,7 @@ fn good_leases() -> Evidence {
     }
 }
 
-/// Two members and two watchers, who are told at different times; swaps; a serializable read of the past.
+/// Two watchers with different arrival times, swaps, and a stale serializable read.
 fn good_cluster() -> Evidence {
     let events = vec![
         event(2, "a", "1"),
@@ -241,19 +240,17 @@ fn ending(at: u64, leases: &[(i64, &[&str])]) -> Ending {
     }
 }
 
-/// Spoils the good history and expects that exactly this property is among what is found.
-fn check(property: &str, spoil: impl FnOnce(&mut Evidence)) {
-    check_in(good(), property, spoil);
+/// Corrupts the valid history and expects a violation of `property`.
+fn check(property: &str, corrupt: impl FnOnce(&mut Evidence)) {
+    check_in(good(), property, corrupt);
 }
 
-/// The same with the history of leases.
-fn check_leases(property: &str, spoil: impl FnOnce(&mut Evidence)) {
-    check_in(good_leases(), property, spoil);
+fn check_leases(property: &str, corrupt: impl FnOnce(&mut Evidence)) {
+    check_in(good_leases(), property, corrupt);
 }
 
-/// The same with the history of two members.
-fn check_cluster(property: &str, spoil: impl FnOnce(&mut Evidence)) {
-    check_in(good_cluster(), property, spoil);
+fn check_cluster(property: &str, corrupt: impl FnOnce(&mut Evidence)) {
+    check_in(good_cluster(), property, corrupt);
 }
 
 fn check_in(mut evidence: Evidence, property: &str, spoil: impl FnOnce(&mut Evidence)) {
@@ -274,7 +271,7 @@ fn good_histories_pass() {
 
 #[test]
 fn stale_linearizable_read_is_found() {
-    // The same read may be serializable.
+    // The same read is allowed if it is serializable.
     check_cluster("fresh", |evidence| {
         evidence.workers[1][1] = later(read(3, &[("a", "1"), ("c", "3")]), 4);
     });
@@ -313,7 +310,7 @@ fn read_of_the_future_is_found() {
 
 #[test]
 fn swap_that_should_have_been_refused_is_found() {
-    // Somebody else changed the key meanwhile; and the key is not there.
+    // First the key has been deleted meanwhile; then it exists although it must not.
     check_cluster("condition", |evidence| {
         evidence.workers[0][5] = swap("a", 4, "6", 6);
     });

@@ -1,4 +1,4 @@
-//! One worker: which requests it sends, and what it notes of them.
+//! A worker that sends random requests and records their outcomes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,33 +22,31 @@ use super::{Change, Condition, Note, Renewal};
 use crate::dice::Dice;
 use crate::grpc::{Connection, Failure};
 
-/// Keys of each worker; a few more are shared.
+/// Private keys per worker. Two more are shared.
 const KEYS: u64 = 6;
-/// Keys of each short lease, and keys that the long leases of a worker share.
+/// Keys per short lease, and keys shared by a worker's long leases.
 const LEASED_KEYS: u64 = 3;
-/// Stands between the worker and the lease in the keys of short leases.
+/// Marks the keys of short leases.
 const SHORT_KEYS: &str = "/short-";
-/// Leases that a worker has at a time.
+/// Per worker.
 const LEASES_MAX: usize = 4;
-/// One lease ends for so many keep-alives, so that short ones live for several lifetimes.
+/// Average number of keep-alives before a lease is abandoned, so that short leases span several TTLs.
 const KEEP_ALIVES_PER_END: u64 = 40;
-/// Lifetime of leases that are revoked in the end: longer than any test.
+/// TTL of leases that get revoked. Longer than any test.
 const LONG_TTL: Duration = Duration::from_secs(1_000_000);
-/// Lifetime of leases that are left to expire: the shortest that is granted.
+/// TTL of leases that are left to expire. The server's minimum.
 pub(super) const SHORT_TTL: Duration = Duration::from_secs(2);
 /// How far behind the watcher compaction stays, in revisions.
 const KEPT_REVISIONS: i64 = 100;
-/// Bytes of values that are not small, by the end of their keys.
+/// Padded value size by key suffix.
 const FILLED: [(&str, usize); 2] = [("/medium", 32 << 10), ("/large", 1 << 20)];
-/// Ends the part of a large value that is not filling.
+/// Separates a value from its padding.
 const FILL_MARK: char = '|';
 const FILL: u8 = b'.';
-/// What the server answers to a put with a lease that is not there.
 const LEASE_NOT_FOUND: &str = "requested lease not found";
-/// One zero byte: as key and as range end it means every key.
+/// Used as both key and range end, this selects all keys.
 pub(super) const EVERYTHING: Bytes = Bytes::from_static(b"\0");
 
-/// A lease that a worker knows to be granted.
 #[derive(Clone, Copy, PartialEq)]
 struct Lease {
     id: i64,
@@ -58,19 +56,19 @@ struct Lease {
 pub(super) struct Worker {
     id: u64,
     dice: Dice,
-    /// What workers that write no small values write.
+    /// Only used by workers that write large values.
     size: Size,
     shared: Arc<Shared>,
     notes: Vec<Note>,
     leases: Vec<Lease>,
-    /// When each shared key was last changed, as far as this worker was told.
+    /// The last mod revision that this worker saw for each shared key.
     changed_at: BTreeMap<String, i64>,
-    /// Requests so far: makes every value and every lease the only one of its kind.
+    /// Request counter, which makes values and lease IDs unique.
     count: u64,
 }
 
 impl Worker {
-    /// The first [`Shared::workers`] do a bit of everything, the others write large values.
+    /// The first [`Shared::workers`] workers send a mix of requests; the rest write large values.
     pub(super) fn new(id: u64, seed: u64, size: Size, shared: Arc<Shared>) -> Self {
         let dice = Dice::new(seed.wrapping_mul(1_000) + id);
         Self {
@@ -87,16 +85,16 @@ impl Worker {
 
     pub(super) async fn run(mut self) -> Vec<Note> {
         let shared = Arc::clone(&self.shared);
-        let mut place = self.id as usize;
-        while let Some(connection) = connect(&mut place, &shared).await {
-            let mut beat = shared.beat();
+        let mut index = self.id as usize;
+        while let Some(connection) = connect(&mut index, &shared).await {
+            let mut ticker = shared.beat();
             while !shared.stop.load(Ordering::Relaxed) {
                 if !shared.is_behind_rate() {
-                    beat.tick().await;
+                    ticker.tick().await;
                 }
-                // Without an answer nobody knows what became of it; the next connection goes on.
+                // The outcome stays unknown. Continue on the next member.
                 let Ok(Ok(())) = timeout(shared.patience, self.request(&connection)).await else {
-                    place += 1;
+                    index += 1;
                     break;
                 };
                 shared.answered.fetch_add(1, Ordering::Relaxed);
@@ -138,8 +136,7 @@ impl Worker {
         format!("{}-{}", self.id, self.count)
     }
 
-    /// A key of this worker's own, one that all share, or one that hangs on a lease or did before;
-    /// and a value that nobody else writes.
+    /// Puts a unique value to a private, shared or leased key.
     fn change(&mut self) -> Change {
         let value = Some(self.value());
         if let Some(lease) = self.pick_lease().filter(|_| self.dice.once_in(3)) {
@@ -158,8 +155,8 @@ impl Worker {
         }
     }
 
-    /// A short lease has keys of its own, or each would have moved on before the lease expires.
-    /// The keys of long ones move from lease to lease, and to none.
+    /// Short leases have dedicated keys, which would otherwise be reassigned before they expire. Keys of long
+    /// leases move between leases and are sometimes detached.
     fn leased(&mut self, lease: Lease, value: Option<String>) -> Change {
         let number = self.dice.below(LEASED_KEYS);
         let Lease { id, short } = lease;
@@ -187,8 +184,8 @@ impl Worker {
         .await
     }
 
-    /// Notes a write before it is sent, so that one without an answer is on record as well. False
-    /// when it was refused, because its lease is gone.
+    /// Records the write before sending it, in case no response arrives. Returns `false` if it was rejected
+    /// because its lease no longer exists.
     async fn write(
         &mut self,
         condition: Option<Condition>,
@@ -210,7 +207,7 @@ impl Worker {
                 self.lease_is_gone(lease.map_or(0, |change| change.lease), sent);
                 return Ok(false);
             }
-            answer => answer?,
+            response => response?,
         };
         let revision = header.map(|header| header.revision);
         self.shared.learn(revision.unwrap_or_default());
@@ -224,8 +221,9 @@ impl Worker {
         Ok(true)
     }
 
-    /// Two puts, then a put and the delete of the second key. That key is of this transaction alone: the delete of one
-    /// that is not there would leave no event, and an earlier transaction that got no answer may be done at any time.
+    /// Sends a transaction with two puts, then one that deletes the second key. That key is unique, because
+    /// deleting a missing key produces no event and an earlier unacknowledged transaction may still be
+    /// applied.
     async fn transaction(&mut self, connection: &Connection) -> Result<(), Failure> {
         let first = self.change();
         let pair = Change {
@@ -241,7 +239,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Changes a shared key if nobody did since this worker last heard of it.
+    /// Updates a shared key if it is unchanged since this worker last saw it.
     async fn swap(&mut self, connection: &Connection) -> Result<(), Failure> {
         let number = KEYS + self.dice.below(2);
         let key = format!("{}/{number}", self.shared.workers);
@@ -260,11 +258,11 @@ impl Worker {
         let at = self.notes.len();
         let mut found = None;
         let call = async {
-            let answer: TxnResponse = connection.call("etcdserverpb.KV/Txn", &request).await?;
-            if !answer.succeeded {
-                found = Some(changed_at_of(&answer));
+            let response: TxnResponse = connection.call("etcdserverpb.KV/Txn", &request).await?;
+            if !response.succeeded {
+                found = Some(changed_at_of(&response));
             }
-            Ok(answer.header)
+            Ok(response.header)
         };
         self.write(Some(condition.clone()), vec![change], call)
             .await?;
@@ -312,7 +310,6 @@ impl Worker {
         .await
     }
 
-    /// The end of the keys of values that are not small.
     fn kind(&self) -> &'static str {
         match self.size {
             Size::Small | Size::Medium => "medium",
@@ -320,7 +317,7 @@ impl Worker {
         }
     }
 
-    /// A large value, again and again at the same key; or its delete together with a small put.
+    /// Overwrites the worker's large value, and sometimes deletes it in a transaction with a small put.
     async fn large(&mut self, connection: &Connection) -> Result<(), Failure> {
         let large = Change {
             key: format!("{}/{}", self.id, self.kind()),
@@ -336,8 +333,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Keeps a lease alive, or ends one, or asks for another. Short leases are left to expire,
-    /// long ones are revoked.
+    /// Grants, renews or abandons a lease. Abandoned short leases expire; long ones are revoked.
     async fn tend(&mut self, connection: &Connection) -> Result<(), Failure> {
         let Some(lease) = self.pick_lease() else {
             return self.grant(connection).await;
@@ -371,11 +367,11 @@ impl Worker {
             ttl: ttl.as_secs() as i64,
             id: lease,
         };
-        let answer: LeaseGrantResponse = connection
+        let response: LeaseGrantResponse = connection
             .call("etcdserverpb.Lease/LeaseGrant", &request)
             .await?;
         self.leases.push(Lease { id: lease, short });
-        let ttl = Some(Duration::from_secs(answer.ttl as u64));
+        let ttl = Some(Duration::from_secs(response.ttl as u64));
         self.notes[at] = Note::Grant { lease, sent, ttl };
         Ok(())
     }
@@ -391,15 +387,15 @@ impl Worker {
         };
         self.notes.push(renewal(sent, Renewal::Unknown));
         let answer = keep_alive(connection, lease).await;
-        let told = *answer.as_ref().unwrap_or(&Renewal::Unknown);
-        self.notes[at] = renewal(self.shared.now(), told);
-        if told == Renewal::Gone {
+        let result = *answer.as_ref().unwrap_or(&Renewal::Unknown);
+        self.notes[at] = renewal(self.shared.now(), result);
+        if result == Renewal::Gone {
             self.leases.retain(|other| other.id != lease);
         }
         answer.map(|_| ())
     }
 
-    /// The server said so; whether it should have is up to the judge.
+    /// The checker decides whether the lease was allowed to be gone.
     fn lease_is_gone(&mut self, lease: i64, sent: Duration) {
         self.leases.retain(|other| other.id != lease);
         self.notes.push(Note::Renew {
@@ -410,7 +406,7 @@ impl Worker {
         });
     }
 
-    /// Revokes, and sometimes asks whether that was the end.
+    /// Sometimes follows up with a keep-alive, which must fail.
     async fn revoke(&mut self, connection: &Connection, lease: i64) -> Result<(), Failure> {
         let at = self.notes.len();
         self.notes.push(Note::Revoke {
@@ -418,10 +414,10 @@ impl Worker {
             revision: None,
         });
         let request = LeaseRevokeRequest { id: lease };
-        let answer: LeaseRevokeResponse = connection
+        let response: LeaseRevokeResponse = connection
             .call("etcdserverpb.Lease/LeaseRevoke", &request)
             .await?;
-        let revision = answer.header.map(|header| header.revision);
+        let revision = response.header.map(|header| header.revision);
         self.notes[at] = Note::Revoke { lease, revision };
         if self.dice.once_in(3) {
             self.keep_alive(connection, lease).await?;
@@ -429,16 +425,16 @@ impl Worker {
         Ok(())
     }
 
-    /// Compacts what the watcher has long seen. Another worker may have been there first.
+    /// Error statuses are ignored, because another worker may have compacted first.
     async fn compact(&mut self, connection: &Connection) -> Result<(), Failure> {
         let revision = self.shared.watched() - KEPT_REVISIONS;
         let request = CompactionRequest {
             revision,
             physical: self.dice.once_in(2),
         };
-        let answer: Result<CompactionResponse, Failure> =
+        let response: Result<CompactionResponse, Failure> =
             connection.call("etcdserverpb.KV/Compact", &request).await;
-        match answer {
+        match response {
             Err(Failure::Transport(text)) => Err(Failure::Transport(text)),
             _ => Ok(()),
         }
@@ -450,9 +446,9 @@ async fn keep_alive(connection: &Connection, lease: i64) -> Result<Renewal, Fail
     let mut stream = connection
         .open_stream("etcdserverpb.Lease/LeaseKeepAlive", &request)
         .await?;
-    let answer = stream.next::<LeaseKeepAliveResponse>().await?;
-    let none = || Failure::Transport("no answer to a keep-alive".to_owned());
-    let ttl = answer.ok_or_else(none)?.ttl;
+    let response = stream.next::<LeaseKeepAliveResponse>().await?;
+    let none = || Failure::Transport("keep-alive stream closed without a response".to_owned());
+    let ttl = response.ok_or_else(none)?.ttl;
     stream.finish()?;
     Ok(match u64::try_from(ttl) {
         Ok(ttl) if ttl > 0 => Renewal::Alive(Duration::from_secs(ttl)),
@@ -488,7 +484,7 @@ fn put_request(change: &Change) -> PutRequest {
     }
 }
 
-/// A key or value as the notes have it: large values without their filling, if that is right.
+/// Converts a key or value to its recorded form. Damaged padding yields a value that matches no write.
 pub(super) fn text(bytes: &Bytes) -> String {
     let text = String::from_utf8_lossy(bytes);
     match text.split_once(FILL_MARK) {
@@ -499,11 +495,11 @@ pub(super) fn text(bytes: &Bytes) -> String {
         {
             value.to_owned()
         }
-        Some((value, _)) => format!("{value}, spoiled, {} bytes", bytes.len()),
+        Some((value, _)) => format!("{value}, corrupt padding, {} bytes", bytes.len()),
     }
 }
 
-/// A read of everything; serializable without a floor.
+/// The read is serializable if `floor` is `None`.
 pub(super) async fn read_all(connection: &Connection, floor: Option<i64>) -> Result<Note, Failure> {
     let all = RangeRequest {
         key: EVERYTHING,
@@ -525,7 +521,7 @@ pub(super) async fn read_all(connection: &Connection, floor: Option<i64>) -> Res
     })
 }
 
-/// Puts when the key was last changed then, and reads it otherwise.
+/// Puts the key if its mod revision is `changed_at`, and reads it otherwise.
 fn swap_request(change: &Change, changed_at: i64) -> TxnRequest {
     let compare = Compare {
         key: change.key.clone().into(),
@@ -548,9 +544,9 @@ fn swap_request(change: &Change, changed_at: i64) -> TxnRequest {
     }
 }
 
-/// When the key that a refused swap read was last changed; 0 when it is not there.
-fn changed_at_of(answer: &TxnResponse) -> i64 {
-    let read = answer
+/// Returns 0 if the key does not exist.
+fn changed_at_of(response: &TxnResponse) -> i64 {
+    let read = response
         .responses
         .first()
         .and_then(|one| one.response.as_ref());

@@ -1,5 +1,5 @@
-// Command balancer writes, reads and watches through all members of a cluster at once, as a program does that leaves the
-// choice of the member to the client library. It goes on until its input ends and tells each thing that it was told.
+// Command balancer writes, reads and watches across all members, letting the client library pick the endpoint.
+// It prints each result and runs until stdin is closed.
 //
 //	balancer ENDPOINT,ENDPOINT,...
 package main
@@ -19,13 +19,13 @@ import (
 
 const (
 	key = "go/balancer"
-	// A call may take so long; then the next one is made, through another member.
+	// Per-call timeout. The next call goes to another member.
 	patience = 2 * time.Second
-	// Between two writes, so that it disturbs nothing.
+	// Delay between writes, to keep the load low.
 	pause = 20 * time.Millisecond
-	// One read for so many writes.
+	// Writes per read.
 	writesPerRead = 5
-	// How long the watch may take to come to the end.
+	// How long the watch may take to catch up.
 	endLimit = 2 * time.Minute
 )
 
@@ -63,12 +63,12 @@ func run(endpoints []string) error {
 	acknowledged, failed, last := 0, 0, int64(0)
 	longest, since := time.Duration(0), time.Now()
 	for number := 1; !over.Load(); number++ {
-		// Several runs may follow each other, and no value is to be written twice.
+		// Values must be unique across consecutive runs.
 		value := fmt.Sprintf("go-%d-%d", os.Getpid(), number)
 		fmt.Println("put", key, value)
 		revision, err := put(client, value)
 		if err != nil {
-			// It may have been done or not; the library does not send it again, and nor does this program.
+			// The write may have been applied, so neither the library nor this program retries it.
 			failed++
 			fmt.Println("unknown", err)
 			continue
@@ -92,7 +92,7 @@ func run(endpoints []string) error {
 	return nil
 }
 
-// revision tells that of the store, from whichever member is the first to answer.
+// revision returns the store's revision from the first member that responds.
 func revision(client *clientv3.Client) (int64, error) {
 	var err error
 	for begun := time.Now(); time.Since(begun) < endLimit; {
@@ -117,7 +117,7 @@ func put(client *clientv3.Client, value string) (int64, error) {
 	return answer.Header.Revision, nil
 }
 
-// read expects what was acknowledged last, or one that got no answer and was done after it.
+// read expects the last acknowledged write, or a later one whose response was lost.
 func read(client *clientv3.Client, acknowledged int64) error {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
@@ -132,8 +132,8 @@ func read(client *clientv3.Client, acknowledged int64) error {
 	return nil
 }
 
-// follow watches the key from a revision on; the library resumes the watch at other members. It tells the last
-// revision seen.
+// follow watches the key from a revision; the library resumes the watch on other members. The returned counter holds
+// the last revision seen.
 func follow(client *clientv3.Client, next int64) (*atomic.Int64, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(context.Background())
 	seen := new(atomic.Int64)
@@ -148,10 +148,10 @@ func follow(client *clientv3.Client, next int64) (*atomic.Int64, context.CancelF
 					next = event.Kv.ModRevision + 1
 					seen.Store(event.Kv.ModRevision)
 				}
-				// Others compact what this key has not changed in for long.
+				// Other clients may compact past this key's last change.
 				next = max(next, response.CompactRevision)
 			}
-			// The member has lost its leader and said so: this program goes on after what it has seen.
+			// The member has lost its leader. Resume after the last event.
 		}
 	}()
 	return seen, cancel

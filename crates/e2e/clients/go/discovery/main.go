@@ -1,4 +1,4 @@
-// Command discovery keeps a table of services as programs commonly do: list a prefix, then watch
+// Command discovery maintains a service table with the usual pattern: list a prefix, then watch
 // it from the revision after the list.
 package main
 
@@ -46,7 +46,7 @@ func run(endpoint string) error {
 	}
 	print("listed", table)
 
-	// These changes happen before the watch exists and must be seen all the same.
+	// These changes precede the watch and must still be delivered.
 	if _, err := client.Put(ctx, prefix+"three", "127.0.0.1:81"); err != nil {
 		return err
 	}

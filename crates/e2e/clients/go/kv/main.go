@@ -1,5 +1,5 @@
-// Command kv writes and reads one key whose name and value are not ASCII, each call under a
-// deadline of its own.
+// Command kv writes and reads a non-ASCII key and value. Each call has its own
+// deadline.
 package main
 
 import (
@@ -14,7 +14,7 @@ import (
 const (
 	key   = "ключ/日本/ß"
 	value = "värde ☃ 🦀"
-	// Far more than a call takes: a busy machine may stand still for some seconds.
+	// Generous, because a busy machine may stall for seconds.
 	deadline = 30 * time.Second
 )
 

@@ -1,4 +1,4 @@
-// Command registration keeps a key alive by a lease of five seconds.
+// Command registration keeps a key alive with a five-second lease.
 //
 //	registration ENDPOINT revoke   registers, sees two keep-alives, revokes, sees the key gone
 //	registration ENDPOINT hold     registers, keeps alive until it is killed

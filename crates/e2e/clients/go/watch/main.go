@@ -1,5 +1,5 @@
-// Command watch prints type, key and value of each event under a prefix, while it makes them
-// through a second client.
+// Command watch prints the type, key and value of each event under a prefix, while a second
+// client makes the changes.
 package main
 
 import (

@@ -18,13 +18,13 @@ async fn main() -> Result<(), Error> {
         return failover::run(std::env::args().skip(2).collect()).await;
     }
     let mut client = Client::connect([endpoint], None).await?;
-    keys(&mut client).await?;
-    transaction(&mut client).await?;
-    watch(&mut client).await?;
-    lease(&mut client).await
+    exercise_keys(&mut client).await?;
+    exercise_transaction(&mut client).await?;
+    exercise_watch(&mut client).await?;
+    exercise_lease(&mut client).await
 }
 
-async fn keys(client: &mut Client) -> Result<(), Error> {
+async fn exercise_keys(client: &mut Client) -> Result<(), Error> {
     client.put("rust/ä", "eins", None).await?;
     let put = client
         .put("rust/ä", "zwei", Some(PutOptions::new().with_prev_key()))
@@ -48,7 +48,7 @@ async fn keys(client: &mut Client) -> Result<(), Error> {
     Ok(())
 }
 
-async fn transaction(client: &mut Client) -> Result<(), Error> {
+async fn exercise_transaction(client: &mut Client) -> Result<(), Error> {
     let transaction = Txn::new()
         .when([Compare::value("rust/b", CompareOp::Equal, "drei")])
         .and_then([TxnOp::put("rust/b", "vier", None)])
@@ -62,7 +62,7 @@ async fn transaction(client: &mut Client) -> Result<(), Error> {
     Ok(())
 }
 
-async fn watch(client: &mut Client) -> Result<(), Error> {
+async fn exercise_watch(client: &mut Client) -> Result<(), Error> {
     let mut stream = client
         .watch("rust/w", Some(WatchOptions::new().with_prefix()))
         .await?;
@@ -87,7 +87,7 @@ async fn watch(client: &mut Client) -> Result<(), Error> {
     Ok(())
 }
 
-async fn lease(client: &mut Client) -> Result<(), Error> {
+async fn exercise_lease(client: &mut Client) -> Result<(), Error> {
     let lease = client.lease_grant(60, None).await?.id();
     client
         .put(

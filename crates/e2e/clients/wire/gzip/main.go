@@ -21,7 +21,7 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	// The fields travel as unknown ones, which saves the dependency on etcd's messages.
+	// Encode the fields as unknown fields, to avoid depending on etcd's message types.
 	call := func(method string, fields ...[]byte) ([]byte, error) {
 		var encoded []byte
 		for index, field := range fields {
