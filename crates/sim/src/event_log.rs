@@ -1,7 +1,7 @@
-//! What happened, one line per step of the scheduler.
+//! A log with one line per scheduler step.
 //!
-//! The same seed gives the same lines, byte for byte: they hold virtual time, numbers and names, never an address, a
-//! wall clock or the order of a random map. A run that nobody watches writes none.
+//! The same seed gives an identical log, so lines must not depend on memory addresses, the wall clock or hash
+//! order.
 
 use kvorum_proto::ids::Moment;
 
@@ -12,7 +12,7 @@ pub struct EventLog {
 }
 
 impl EventLog {
-    /// A log that keeps its lines, or one that keeps none.
+    /// Creates a log that discards its lines unless `keeps_lines` is set.
     #[must_use]
     pub fn new(keeps_lines: bool) -> Self {
         Self {
@@ -20,7 +20,7 @@ impl EventLog {
         }
     }
 
-    /// Writes a line; `text` is asked for only when it is kept.
+    /// Appends a line. `text` is only called if lines are kept.
     pub fn line(&mut self, at: Moment, text: impl FnOnce() -> String) {
         if let Some(lines) = &mut self.lines {
             let micros = at.0.as_micros();

@@ -1,7 +1,6 @@
-//! What clients did and saw, as an outsider would write it down.
+//! The recorded requests, responses and watch events of a run.
 //!
-//! The checkers work on these records alone. They know nothing of the machines, so a bug in a machine cannot hide in
-//! a checker.
+//! Checkers use only these types, so they cannot share a bug with the state machines.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,24 +8,24 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvorum_proto::ids::Moment;
 
-/// A pair as a client sees it.
+/// A key-value pair as a client sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pair {
     /// The key.
     pub key: Bytes,
     /// The value.
     pub value: Bytes,
-    /// Revision of the write that created this incarnation.
+    /// Revision at which the key was last created.
     pub create_revision: i64,
     /// Revision of the newest write.
     pub mod_revision: i64,
-    /// Writes in this incarnation.
+    /// Number of writes since the key was created.
     pub version: i64,
     /// Attached lease; 0 means none.
     pub lease: i64,
 }
 
-/// One change of one key, as an event tells it.
+/// A put or delete of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     /// The pair as written.
@@ -46,7 +45,7 @@ impl Change {
     }
 }
 
-/// An interval of keys as the wire has it: empty end means one key, a single zero byte means open.
+/// A key range in etcd's encoding: an empty end means a single key, a zero byte means no upper bound.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keys {
     /// First key.
@@ -74,7 +73,7 @@ impl Keys {
         }
     }
 
-    /// Whether a key lies inside.
+    /// Whether `key` is in the range.
     #[must_use]
     pub fn contains(&self, key: &[u8]) -> bool {
         if self.end.is_empty() {
@@ -84,14 +83,14 @@ impl Keys {
     }
 }
 
-/// What a client asked for.
+/// A request from a simulated client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
     /// Write one key.
     Put {
         /// The key.
         key: Bytes,
-        /// The value; unique over a run, so that a pair names its request.
+        /// Unique within a run, so that a stored value identifies its request.
         value: Bytes,
         /// The lease to attach; 0 means none.
         lease: i64,
@@ -102,45 +101,45 @@ pub enum Request {
     Txn(Txn),
     /// Read keys.
     Range {
-        /// Which.
+        /// The keys to read.
         keys: Keys,
         /// At this revision; 0 means the newest.
         revision: i64,
-        /// From local state, without asking for the newest.
+        /// Read the member's local state, which may be stale.
         serializable: bool,
-        /// Most pairs wanted; 0 means all.
+        /// Maximum number of pairs; 0 means no limit.
         limit: i64,
     },
     /// Create a lease.
     Grant {
         /// Its id, chosen by the client.
         lease: i64,
-        /// Lifetime asked for, in seconds.
+        /// Requested TTL.
         ttl_seconds: i64,
     },
-    /// End a lease.
+    /// Revoke a lease.
     Revoke {
         /// Its id.
         lease: i64,
     },
-    /// Show that the owner of a lease is alive.
+    /// Renew a lease.
     KeepAlive {
         /// Its id.
         lease: i64,
     },
-    /// Give up history below a revision.
+    /// Discard history below a revision.
     Compact {
         /// The revision.
         revision: i64,
     },
 }
 
-/// Writes that are made together, if all conditions hold; if not, their keys are read.
+/// Applies all writes if all conditions hold, and otherwise reads the keys of the conditions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Txn {
-    /// What must hold.
+    /// All of these must hold.
     pub conditions: Vec<Condition>,
-    /// What is written then. A key stands there once, and one that is deleted has a condition by which it exists.
+    /// Each key appears at most once. A deleted key needs a condition that implies it exists.
     pub writes: Vec<Write>,
 }
 
@@ -149,16 +148,16 @@ pub struct Txn {
 pub struct Condition {
     /// The key.
     pub key: Bytes,
-    /// What must be so.
+    /// The revision the key must have.
     pub holds: Holds,
 }
 
-/// What a condition compares; 0 means that the key does not exist.
+/// The revision a condition compares against; 0 means the key does not exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Holds {
-    /// Its newest write has this revision.
+    /// The key's `mod_revision`.
     Modified(i64),
-    /// This incarnation was created at this revision.
+    /// The key's `create_revision`.
     Created(i64),
 }
 
@@ -178,16 +177,16 @@ pub enum Write {
     Delete(Bytes),
 }
 
-/// What came back.
+/// A successful response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// A put, delete, grant, revoke or compaction: the store revision after it.
+    /// Response to a put, delete, grant, revoke or compaction.
     Done {
         /// Revision in the header.
         revision: i64,
         /// Keys deleted by a delete; 0 for everything else.
         deleted: i64,
-        /// The lifetime granted, in seconds; 0 for everything else.
+        /// The granted TTL; 0 for other requests.
         ttl_seconds: i64,
     },
     /// A transaction.
@@ -196,7 +195,7 @@ pub enum Reply {
         revision: i64,
         /// Whether the conditions held, so that the writes were made.
         succeeded: bool,
-        /// Where they did not hold: what stood under each of their keys.
+        /// If the transaction failed, the current pair for each condition's key.
         found: Vec<Option<Pair>>,
     },
     /// A read.
@@ -205,18 +204,18 @@ pub enum Reply {
         revision: i64,
         /// The pairs.
         pairs: Vec<Pair>,
-        /// How many there are, whatever the limit.
+        /// Number of keys in the range, ignoring the limit.
         count: i64,
     },
-    /// A keep-alive: seconds of life from now; 0 means that there is no such lease.
+    /// Response to a keep-alive.
     KeptAlive {
-        /// The lifetime.
+        /// The renewed TTL; 0 means the lease does not exist.
         ttl_seconds: i64,
     },
 }
 
 impl Reply {
-    /// The store revision in the header; `None` for keep-alives, whose header is about no write.
+    /// Returns the header's revision, or `None` for a keep-alive, which is not ordered with writes.
     #[must_use]
     pub fn revision(&self) -> Option<i64> {
         match self {
@@ -231,57 +230,57 @@ impl Reply {
 /// How a request ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It was answered.
+    /// The request succeeded.
     Replied(Reply),
-    /// It was refused and has changed nothing.
+    /// The request was refused and had no effect.
     Refused(Refusal),
-    /// No answer came: it may or may not have happened, then or later.
+    /// No response arrived. The request may have taken effect, or may still do so.
     Unknown,
 }
 
-/// Why a request was refused, as far as the checkers tell cases apart.
+/// The errors that checkers distinguish.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// The history asked for is gone.
+    /// The requested revision is compacted.
     Compacted,
     /// No lease has this id.
     NoLease,
-    /// Anything else, in the member's words.
+    /// Any other error, with its message.
     Other(String),
 }
 
-/// One request of one client from its first byte to its answer.
+/// A request with its timing and outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// Who asked.
+    /// The client that sent the request.
     pub client: u32,
-    /// When.
+    /// When the request was sent.
     pub invoked: Moment,
-    /// When the answer came; `None` without one.
+    /// When the response arrived, if it did.
     pub returned: Option<Moment>,
-    /// What was asked.
+    /// The request.
     pub request: Request,
-    /// What came of it.
+    /// The response, error or timeout.
     pub outcome: Outcome,
 }
 
-/// What one watcher saw, over all its streams: a watcher that loses its stream resumes after the last event.
+/// The messages one watcher received, across all its reconnects.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Watched {
-    /// What it asked for.
+    /// The watched range.
     pub keys: Option<Keys>,
-    /// The first revision it is to see.
+    /// The first revision the watcher must receive.
     pub start_revision: i64,
-    /// What it does not want to see.
+    /// The event type to exclude.
     pub without: Without,
     /// Messages in order.
     pub messages: Vec<WatchMessage>,
 }
 
-/// What a watcher does not want to see.
+/// The event type a watcher excludes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Without {
-    /// It wants everything.
+    /// No filter.
     #[default]
     Nothing,
     /// No puts.
@@ -295,20 +294,20 @@ pub enum Without {
 pub enum WatchMessage {
     /// Events of one or more revisions.
     Events(Vec<(i64, Change)>),
-    /// What stood under the keys of the events just told, each before its event.
+    /// Revision, key and `prev_kv` of each event in the preceding message.
     Before(Vec<(i64, Bytes, Option<Pair>)>),
     /// Everything up to this revision was delivered.
     Progress(i64),
-    /// The history asked for is gone; it starts at this revision now.
+    /// The watch was canceled because history is compacted to this revision.
     Compacted(i64),
 }
 
-/// What a member holds of one revision, read from its own store.
+/// A member's contents at one revision, read directly from its store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Kept {
-    /// Which member.
+    /// Member ID.
     pub member: u64,
-    /// How far its history is given up.
+    /// The member's compaction revision.
     pub compacted: i64,
     /// The revision; not before `compacted`.
     pub revision: i64,
@@ -319,17 +318,17 @@ pub struct Kept {
 /// Everything that happened in a run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// All requests, by the time of their first byte.
+    /// All requests, in the order they were sent.
     pub operations: Vec<Operation>,
     /// All watchers.
     pub watchers: Vec<Watched>,
     /// Changes as the member published them, with the time of the first publication.
     pub published: BTreeMap<i64, (Moment, Vec<Change>)>,
-    /// When a member's clock was put ahead, and by how much: its leases may end so much earlier.
+    /// Time and size of each forward clock jump. Leases may expire that much earlier.
     pub clock_jumps: Vec<(Moment, Duration)>,
-    /// What members hold of older revisions when everything has come to rest.
+    /// Samples of each member's retained history, taken at the end of the run.
     pub kept: Vec<Kept>,
-    /// The newest revision when everything had come to rest and every watcher had been given time to catch up; `None`
-    /// when the run did not get that far.
+    /// The revision after recovery, when watchers have had time to catch up. `None` if the run failed
+    /// earlier.
     pub rested_at: Option<i64>,
 }

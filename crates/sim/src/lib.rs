@@ -1,6 +1,7 @@
-//! Whole members on one thread from one seed.
+//! Deterministic simulation of whole clusters on one thread.
 //!
-//! [`run()`] makes a [`world`] from a seed, lets it run and judges what happened with the [`checkers`].
+//! A run builds a [`world`] from a seed, drives it in virtual time, and passes the recorded history to the
+//! [`checkers`].
 
 pub mod checkers;
 pub mod disk;

@@ -1,4 +1,4 @@
-//! `sim`: runs seeds and says which of them break something, tells the story of one, makes one smaller.
+//! The `sim` command: runs, replays and shrinks seeds. `cargo xtask sim` parses its output.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -16,53 +16,53 @@ const USAGE: &str =
        sim --replay SEED [--around LINE] [--steps] [--seconds N] [--mix ...] [--members N] ...
        sim --shrink SEED [--seconds N] [--mix ...] [--members N] ...
 
-  --seeds    these seeds and ranges of seeds (the last of a range is left out); 0..100 unless told
-  --seconds  virtual time of each run before everything comes to rest; 60 unless told
-  --drill    faults that come one after another on purpose
-  --find     end after so many seeds that fail by more than a panic
-  --pairs    count each fault during each kind of use";
+  --seeds    seeds and half-open ranges of seeds to run (default: 0..100)
+  --seconds  virtual time per run, not counting recovery (default: 60)
+  --drill    scripted fault sequence to use
+  --find     stop after N seeds fail a checker (panics do not count)
+  --pairs    print fault counts per workload";
 /// Lines of the event log shown before the end of a failed run.
 const LINES_SHOWN: usize = 400;
-/// A line is shown up to here, in characters.
+/// Longer lines are truncated.
 const LINE_CHARACTERS_MAX: usize = 400;
-/// Of a row of the letter that fills values, so many are shown.
+/// Runs of the `x` that pads values are shortened to this length.
 const FILLING_SHOWN: usize = 3;
-/// Lines shown on each side of the one that was asked for.
+/// Lines of context on each side of the requested line.
 const LINES_AROUND: usize = 60;
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let asked = match Asked::parse(&arguments) {
-        Ok(Some(asked)) => asked,
+    let options = match Asked::parse(&arguments) {
+        Ok(Some(options)) => options,
         Ok(None) => {
             say(USAGE);
             return ExitCode::SUCCESS;
         }
-        Err(word) => {
-            eprintln!("sim: {word} is not understood\n{USAGE}");
+        Err(argument) => {
+            eprintln!("sim: invalid argument: {argument}\n{USAGE}");
             return ExitCode::from(2);
         }
     };
-    let is_sound = match asked.task {
-        Task::Run => run_seeds(&asked),
-        Task::Replay { around, steps } => replay(&asked, around, steps),
-        Task::Shrink => shrink_seed(&asked),
+    let passed = match options.task {
+        Task::Run => run_seeds(&options),
+        Task::Replay { around, steps } => replay(&options, around, steps),
+        Task::Shrink => shrink_seed(&options),
     };
-    if is_sound {
+    if passed {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
     }
 }
 
-fn run_seeds(asked: &Asked) -> bool {
+fn run_seeds(options: &Asked) -> bool {
     let (mut ran, mut failed, mut found) = (0, 0, 0);
     let (mut counts, mut pairs) = (Counts::new(), Pairs::new());
-    for seed in asked.seeds.iter().flat_map(|(from, to)| *from..*to) {
+    for seed in options.seeds.iter().flat_map(|(from, to)| *from..*to) {
         ran += 1;
-        let report = run_with(seed, &asked.cut, asked.verbose);
-        for (what, times) in &report.counts {
-            *counts.entry(what).or_default() += times;
+        let report = run_with(seed, &options.cut, options.verbose);
+        for (name, times) in &report.counts {
+            *counts.entry(name).or_default() += times;
         }
         for (pair, times) in &report.pairs {
             *pairs.entry(*pair).or_default() += times;
@@ -75,22 +75,22 @@ fn run_seeds(asked: &Asked) -> bool {
         lines.for_each(|line| say(&told_shortly(line)));
         show_violations(&report);
         failed += u64::from(!report.violations.is_empty());
-        let is_judged = |it: &Violation| it.property != PANIC;
-        found += u64::from(report.violations.iter().any(is_judged));
-        if found >= asked.finds {
+        let is_from_checker = |it: &Violation| it.property != PANIC;
+        found += u64::from(report.violations.iter().any(is_from_checker));
+        if found >= options.finds {
             break;
         }
     }
-    for (what, times) in &counts {
-        say(&format!("{times:>12} {what}"));
+    for (name, times) in &counts {
+        say(&format!("{times:>12} {name}"));
     }
-    if asked.pairs {
+    if options.pairs {
         for ((fault, kind), times) in &pairs {
             say(&format!("{times:>12} {fault} / {kind}"));
         }
     }
     say(&format!(
-        "{:>12} pairs of a fault and a kind of use",
+        "{:>12} pairs of fault and workload",
         pairs.len()
     ));
     for fault in FAULTS {
@@ -108,22 +108,22 @@ fn run_seeds(asked: &Asked) -> bool {
     failed == 0
 }
 
-/// The story of one seed: its event log around a line, or around its end. Steps of machines that did nothing else are left
-/// out unless they are asked for.
-fn replay(asked: &Asked, around: Option<usize>, steps: bool) -> bool {
-    let report = run_with(asked.first(), &asked.cut, true);
+/// Prints the event log around the given line, or else the first violation, or else the end. State machine
+/// steps are hidden unless `steps` is set.
+fn replay(options: &Asked, around: Option<usize>, steps: bool) -> bool {
+    let report = run_with(options.first(), &options.cut, true);
     let violated = report
         .lines
         .iter()
         .position(|line| line.contains(" VIOLATED "));
     let middle = around.or(violated).unwrap_or(report.lines.len());
-    let told: Vec<usize> = (0..report.lines.len())
+    let visible: Vec<usize> = (0..report.lines.len())
         .filter(|number| steps || !report.lines[*number].contains(": step "))
         .collect();
-    let place = told.partition_point(|number| *number < middle);
-    let from = place.saturating_sub(LINES_AROUND);
-    let to = (place + LINES_AROUND).min(told.len());
-    for number in &told[from..to] {
+    let position = visible.partition_point(|number| *number < middle);
+    let from = position.saturating_sub(LINES_AROUND);
+    let to = (position + LINES_AROUND).min(visible.len());
+    for number in &visible[from..to] {
         say(&format!(
             "{number:>8} {}",
             told_shortly(&report.lines[*number])
@@ -135,44 +135,43 @@ fn replay(asked: &Asked, around: Option<usize>, steps: bool) -> bool {
         report.lines.len()
     ));
     if report.violations.is_empty() {
-        say(&format!("nothing is wrong with seed {seed}"));
+        say(&format!("seed {seed} passed"));
     }
     show_violations(&report);
     report.violations.is_empty()
 }
 
-fn shrink_seed(asked: &Asked) -> bool {
-    let seed = asked.first();
-    match shrink(seed, &asked.cut) {
+fn shrink_seed(options: &Asked) -> bool {
+    let seed = options.first();
+    match shrink(seed, &options.cut) {
         None => {
-            say(&format!("nothing is wrong with seed {seed}"));
+            say(&format!("seed {seed} passed"));
             true
         }
         Some(small) => {
             let report = run_with(seed, &small.cut, true);
             let steps = |line: &&String| !line.contains(": step ");
-            let told: Vec<_> = report.lines.iter().filter(steps).collect();
-            let from = told.len().saturating_sub(LINES_SHOWN);
-            told[from..]
+            let visible: Vec<_> = report.lines.iter().filter(steps).collect();
+            let from = visible.len().saturating_sub(LINES_SHOWN);
+            visible[from..]
                 .iter()
                 .for_each(|line| say(&told_shortly(line)));
-            say(&format!("left out: {:?}", small.cut));
+            say(&format!("reduced options: {:?}", small.cut));
             show_violations(&report);
             false
         }
     }
 }
 
-/// What the command line asks for.
 struct Asked {
     task: Task,
-    /// Ranges, each without its last.
+    /// Half-open ranges.
     seeds: Vec<(u64, u64)>,
     cut: Cut,
     verbose: bool,
-    /// So many seeds that fail by more than a panic end the program.
+    /// Stop after this many seeds fail a checker. Panics do not count.
     finds: u64,
-    /// Whether each pair of a fault and a kind of use is counted.
+    /// Whether to print fault counts per workload.
     pairs: bool,
 }
 
@@ -183,13 +182,13 @@ enum Task {
 }
 
 impl Asked {
-    /// What the words ask for; none when they ask for help.
+    /// Returns `None` if help was requested.
     ///
     /// # Errors
     ///
-    /// The word that cannot be understood, or that lacks another one.
+    /// The argument that is invalid or lacks a value.
     fn parse(arguments: &[String]) -> Result<Option<Self>, &str> {
-        let mut asked = Self {
+        let mut options = Self {
             task: Task::Run,
             seeds: vec![(0, 100)],
             cut: Cut {
@@ -201,33 +200,33 @@ impl Asked {
             pairs: false,
         };
         let (mut around, mut steps) = (None, false);
-        let mut words = arguments.iter().map(String::as_str);
-        while let Some(word) = words.next() {
-            match word {
+        let mut remaining = arguments.iter().map(String::as_str);
+        while let Some(flag) = remaining.next() {
+            match flag {
                 "--help" | "-h" => return Ok(None),
-                "--verbose" => asked.verbose = true,
-                "--pairs" => asked.pairs = true,
+                "--verbose" => options.verbose = true,
+                "--pairs" => options.pairs = true,
                 "--steps" => steps = true,
                 _ => {
-                    let value = words.next().ok_or(word)?;
-                    if word == "--around" {
+                    let value = remaining.next().ok_or(flag)?;
+                    if flag == "--around" {
                         around = Some(value.parse().map_err(|_| value)?);
                     } else {
-                        asked.take(word, value).ok_or(word)?.ok_or(value)?;
+                        options.take(flag, value).ok_or(flag)?.ok_or(value)?;
                     }
                 }
             }
         }
-        if let Task::Replay { .. } = asked.task {
-            asked.task = Task::Replay { around, steps };
+        if let Task::Replay { .. } = options.task {
+            options.task = Task::Replay { around, steps };
         }
-        Ok(Some(asked))
+        Ok(Some(options))
     }
 
-    /// Takes a word with a value: none when there is no such word, and none in it when the value is wrong.
-    fn take(&mut self, word: &str, value: &str) -> Option<Option<()>> {
+    /// Returns `None` for an unknown flag and `Some(None)` for an invalid value.
+    fn take(&mut self, flag: &str, value: &str) -> Option<Option<()>> {
         let number = || value.parse::<u64>().ok();
-        let taken = match word {
+        let parsed = match flag {
             "--find" => number().map(|finds| self.finds = finds),
             "--seconds" => number().map(|it| self.cut.length = Duration::from_secs(it)),
             "--mix" => weather(value).map(|it| self.cut.weather = Some(it)),
@@ -241,7 +240,7 @@ impl Asked {
             }
             "--seeds" => seeds(value).map(|seeds| self.seeds = seeds),
             "--seed" | "--replay" | "--shrink" => {
-                self.task = match word {
+                self.task = match flag {
                     "--replay" => Task::Replay {
                         around: None,
                         steps: false,
@@ -253,10 +252,9 @@ impl Asked {
             }
             _ => return None,
         };
-        Some(taken)
+        Some(parsed)
     }
 
-    /// The seed that is asked for when it is one.
     fn first(&self) -> u64 {
         self.seeds.first().map_or(0, |(first, _)| *first)
     }
@@ -292,7 +290,7 @@ fn show_violations(report: &Report) {
     }
 }
 
-/// A line of the event log as an engineer can read it: values are mostly filling, and lists may be long.
+/// Shortens the padding of values and truncates long lines.
 fn told_shortly(line: &str) -> String {
     let mut short = String::new();
     let (mut filling, mut characters) = (0, 0);
@@ -310,7 +308,7 @@ fn told_shortly(line: &str) -> String {
     short
 }
 
-/// Who stops reading has seen enough.
+/// Ignores write errors, such as a closed pipe.
 fn say(line: &str) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }

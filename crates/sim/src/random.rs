@@ -1,7 +1,7 @@
-//! The only source of chance in the simulated world.
+//! The simulator's only source of randomness.
 //!
-//! Every draw comes from one seed, so a run is a function of its seed. Streams that must not
-//! disturb each other (the network's luck must not change the disk's) are split off by name.
+//! Each subsystem splits off its own named generator, so that extra draws by the network do not change what
+//! the disk does.
 
 /// A small deterministic generator (SplitMix64). Not for secrets.
 #[derive(Clone, Debug)]
@@ -10,13 +10,13 @@ pub struct Random {
 }
 
 impl Random {
-    /// A generator whose draws are a function of the seed.
+    /// Creates a generator from a seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self { state: seed }
     }
 
-    /// A generator of its own for one purpose; the purposes do not disturb each other.
+    /// Derives an independent generator for the named purpose.
     #[must_use]
     pub fn split(&self, purpose: &str) -> Self {
         let mut state = self.state ^ 0x9e37_79b9_7f4a_7c15;
@@ -28,7 +28,7 @@ impl Random {
         split
     }
 
-    /// Any number.
+    /// Returns a uniformly distributed number.
     pub fn number(&mut self) -> u64 {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.state;
@@ -41,9 +41,9 @@ impl Random {
     ///
     /// # Panics
     ///
-    /// When `bound` is 0: there is no such number.
+    /// If `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
-        assert!(bound > 0, "a draw needs at least one outcome");
+        assert!(bound > 0, "bound must be positive");
         // The bias is under 2^-32 for the small bounds used here.
         self.number() % bound
     }
@@ -58,16 +58,16 @@ impl Random {
         low + self.below(high - low + 1)
     }
 
-    /// True `times` times out of `out_of`.
+    /// Returns true with probability `times / out_of`.
     pub fn chance(&mut self, times: u64, out_of: u64) -> bool {
         self.below(out_of) < times
     }
 
-    /// One of the items.
+    /// Returns a random item.
     ///
     /// # Panics
     ///
-    /// When there is none.
+    /// If `items` is empty.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
         &items[self.below(items.len() as u64) as usize]
     }

@@ -1,4 +1,4 @@
-//! One seed from its first step to the verdict.
+//! Runs one seed and checks the result.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -6,56 +6,56 @@ use std::time::Duration;
 use crate::checkers::{self, Violation};
 use crate::world::{Counts, Cut, Pairs, World};
 
-/// The property that a panic breaks.
+/// Property name under which panics are reported. `cargo xtask sim --planted` matches this text.
 pub const PANIC: &str = "no machine panics";
 
-/// What came of a run.
+/// The result of one run.
 #[derive(Debug)]
 pub struct Report {
     /// The seed.
     pub seed: u64,
-    /// What is wrong; empty when all is well.
+    /// Empty if the run passed.
     pub violations: Vec<Violation>,
-    /// What happened how often.
+    /// Event counts by name.
     pub counts: Counts,
-    /// How often each fault struck while a client of each kind of use waited for an answer.
+    /// How often each fault hit a pending request of each workload.
     pub pairs: Pairs,
-    /// Requests of each kind of use.
+    /// Number of requests sent by each workload.
     pub by_workload: Counts,
-    /// The event log, when it was asked for.
+    /// The event log, if enabled.
     pub lines: Vec<String>,
 }
 
-/// Runs a seed for so much virtual time and judges the history. A panic of a machine is a violation too.
+/// Runs a seed for `length` of virtual time and checks its history. A panic counts as a violation.
 #[must_use]
 pub fn run(seed: u64, length: Duration, keeps_lines: bool) -> Report {
-    let whole = Cut {
+    let options = Cut {
         length,
         ..Cut::default()
     };
-    run_with(seed, &whole, keeps_lines)
+    run_with(seed, &options, keeps_lines)
 }
 
-/// Runs a seed with something left out.
+/// Runs a seed with some of its settings overridden.
 #[must_use]
-pub fn run_with(seed: u64, cut: &Cut, keeps_lines: bool) -> Report {
-    judge(&mut World::new(seed, cut, keeps_lines), seed)
+pub fn run_with(seed: u64, options: &Cut, keeps_lines: bool) -> Report {
+    judge(&mut World::new(seed, options, keeps_lines), seed)
 }
 
-/// Lets a world run to its end and judges it.
+/// Runs a simulation to the end and checks its history.
 #[must_use]
 pub fn judge(world: &mut World, seed: u64) -> Report {
     let panicked = catch_unwind(AssertUnwindSafe(|| world.run())).err();
     let mut violations = world.violations().to_vec();
     if let Some(panic) = panicked {
-        let story = panic
+        let details = panic
             .downcast_ref::<String>()
             .cloned()
             .or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()))
             .unwrap_or_default();
         violations.push(Violation {
             property: PANIC,
-            story,
+            story: details,
         });
     }
     violations.extend(checkers::check(world.history()));

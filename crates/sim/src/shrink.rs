@@ -1,35 +1,35 @@
-//! Makes a failing run smaller: less time, no operator, fewer clients, fewer faults, as long as the same property breaks.
+//! Shrinks a failing run by removing time, the operator, clients and faults.
 //!
-//! Leaving something out moves everything after it, so each cut is simply tried: it stays when the run still fails in the
-//! same way. What is left is not the smallest run there is, but one in which little happens that does not matter.
+//! Any removal changes all later events, so each is tried and kept only if the same property still fails. The
+//! result is small, but not necessarily minimal.
 
 use std::time::Duration;
 
 use crate::run::{Report, run_with};
 use crate::world::Cut;
 
-/// Most runs that a shrink may take.
+/// Maximum number of runs per shrink.
 const RUNS_MAX: usize = 120;
 
-/// A failing seed with what may be left out of its run.
+/// The smallest failing run found.
 #[derive(Debug)]
 pub struct Shrunk {
-    /// What is left out.
+    /// The options that reproduce it.
     pub cut: Cut,
     /// The failing run.
     pub report: Report,
 }
 
-/// Shrinks a seed that fails with this left out; none when it does not fail.
+/// Shrinks the run of `seed`, starting from `options`. Returns `None` if it does not fail.
 #[must_use]
-pub fn shrink(seed: u64, whole: &Cut) -> Option<Shrunk> {
-    let mut search = Search::begin(seed, whole.clone())?;
+pub fn shrink(seed: u64, options: &Cut) -> Option<Shrunk> {
+    let mut search = Search::begin(seed, options.clone())?;
     search.time();
-    search.try_cut(|cut| cut.operator = true);
-    search.try_cut(|cut| cut.undrilled = true);
-    search.try_cut(|cut| cut.watch_clients = u32::MAX);
+    search.try_cut(|reduced| reduced.operator = true);
+    search.try_cut(|reduced| reduced.undrilled = true);
+    search.try_cut(|reduced| reduced.watch_clients = u32::MAX);
     for clients in (1..6).rev() {
-        search.try_cut(|cut| cut.clients = clients);
+        search.try_cut(|reduced| reduced.clients = clients);
     }
     search.faults();
     search.time();
@@ -44,10 +44,10 @@ struct Search {
 }
 
 impl Search {
-    fn begin(seed: u64, cut: Cut) -> Option<Self> {
-        let report = run_with(seed, &cut, false);
+    fn begin(seed: u64, options: Cut) -> Option<Self> {
+        let report = run_with(seed, &options, false);
         let property = report.violations.first()?.property;
-        let best = Shrunk { cut, report };
+        let best = Shrunk { cut: options, report };
         Some(Self {
             seed,
             property,
@@ -56,26 +56,26 @@ impl Search {
         })
     }
 
-    /// Keeps a cut after which the same property breaks.
+    /// Keeps the change if the same property still fails.
     fn try_cut(&mut self, change: impl FnOnce(&mut Cut)) -> bool {
-        let mut cut = self.best.cut.clone();
-        change(&mut cut);
-        if self.runs >= RUNS_MAX || cut == self.best.cut {
+        let mut options = self.best.cut.clone();
+        change(&mut options);
+        if self.runs >= RUNS_MAX || options == self.best.cut {
             return false;
         }
         self.runs += 1;
-        let report = run_with(self.seed, &cut, false);
+        let report = run_with(self.seed, &options, false);
         let fails = report
             .violations
             .iter()
             .any(|violation| violation.property == self.property);
         if fails {
-            self.best = Shrunk { cut, report };
+            self.best = Shrunk { cut: options, report };
         }
         fails
     }
 
-    /// Half the time, as often as that is enough.
+    /// Halves the duration as long as the run still fails.
     fn time(&mut self) {
         while self.best.cut.length > Duration::from_secs(1) && self.try_cut(|cut| cut.length /= 2) {
         }

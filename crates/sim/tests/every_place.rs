@@ -1,17 +1,17 @@
-//! One short history, disturbed at every place in turn: the log is created, written through several tiny files, the
-//! process is killed, the log is replayed, written on, and opened once more at the end.
+//! Injects a fault at every disk call of a short history: create the WAL, write several tiny files, kill,
+//! replay, write more, reopen.
 
 use kvorum_sim::disk::Fault;
 use kvorum_sim::judge;
 use kvorum_sim::world::{Trial, World};
 
-/// Deaths between two steps of a compaction that a fault at each disk call must bring.
+/// A sweep over all disk calls must interrupt a compaction at least this often.
 const COMPACTING: u64 = 20;
 
-/// Histories beside the first, in which other clients do other things: each is disturbed at every place, too.
+/// Seeds of additional histories.
 const MORE_HISTORIES: std::ops::RangeInclusive<u64> = 2..=4;
 
-/// Disk calls and jobs of an undisturbed history.
+/// Runs the history without disk faults.
 fn undisturbed(seed: u64) -> (u64, u64) {
     let trial = Trial {
         seed,
@@ -20,48 +20,47 @@ fn undisturbed(seed: u64) -> (u64, u64) {
     let mut world = World::of_trial(trial, false);
     let report = judge(&mut world, 0);
     assert_eq!(report.violations, []);
-    assert!(report.counts["log files begun"] >= 3, "{:?}", report.counts);
+    assert!(report.counts["WAL files created"] >= 3, "{:?}", report.counts);
     assert!(report.counts["writes"] >= 50, "{:?}", report.counts);
     let (calls, jobs) = world.disk_work_before_rest();
     assert!(calls > 150 && jobs > 50, "{calls} calls, {jobs} jobs");
     (calls, jobs)
 }
 
-/// Lets a trial run; `happened` names what must have been counted more often than without the fault. Returns how often the
-/// process died in the midst of a compaction.
-fn check(trial: Trial, happened: &str) -> u64 {
+/// Asserts that the trial passes and that `counter` is nonzero. Returns the number of crashes during a
+/// compaction.
+fn check(trial: Trial, counter: &str) -> u64 {
     let report = judge(&mut World::of_trial(trial, false), 0);
     assert_eq!(report.violations, [], "{trial:?}");
-    assert!(report.counts[happened] > 0, "{trial:?}: {happened}");
-    let compacting = report.counts.get("deaths during a compaction");
+    assert!(report.counts[counter] > 0, "{trial:?}: {counter}");
+    let compacting = report.counts.get("crashes during a compaction");
     compacting.copied().unwrap_or_default()
 }
 
-/// A fault at each call of a history up to the last restart, by when plans are forgotten. Returns how often the process
-/// died in the midst of a compaction.
-fn at_each_call_of(seed: u64, fault: Fault, lucks: u64, happened: &str) -> u64 {
+/// Covers every call before recovery. Returns the number of crashes during a compaction.
+fn at_each_call_of(seed: u64, fault: Fault, crash_seeds: u64, counter: &str) -> u64 {
     let (calls, _) = undisturbed(seed);
     let mut compacting = 0;
     for call in 0..calls {
-        for luck in 0..lucks {
+        for crash_seed in 0..crash_seeds {
             let trial = Trial {
                 seed,
-                luck,
+                luck: crash_seed,
                 call: Some((call, fault)),
                 ..Trial::default()
             };
-            compacting += check(trial, happened);
+            compacting += check(trial, counter);
         }
     }
     compacting
 }
 
-fn at_each_call(fault: Fault, lucks: u64, happened: &str) {
-    let compacting = at_each_call_of(0, fault, lucks, happened);
+fn at_each_call(fault: Fault, crash_seeds: u64, counter: &str) {
+    let compacting = at_each_call_of(0, fault, crash_seeds, counter);
     if fault != Fault::Full {
         assert!(
             compacting >= COMPACTING,
-            "{compacting} deaths in the midst of a compaction"
+            "only {compacting} crashes during a compaction"
         );
     }
 }
@@ -76,11 +75,14 @@ fn power_loss_after_each_call() {
     at_each_call(Fault::CrashAfter, 3, "power losses");
 }
 
+/// After a failed sync Linux marks the pages clean. Unless `wal::open` rewrites the last group, a later
+/// power loss drops acknowledged entries.
 #[test]
 fn input_output_error_at_each_call() {
     at_each_call(Fault::Fail, 3, "disk calls failed");
 }
 
+/// If syncing a new WAL's parent directory fails, `wal::open` must sync it, or a power loss drops the whole WAL.
 #[test]
 fn full_disk_at_each_call() {
     at_each_call(Fault::Full, 3, "disk calls refused by a full disk");
@@ -116,8 +118,8 @@ fn each_job_hangs() {
 
 #[test]
 fn damage_in_each_byte_at_rest_is_refused_or_harmless() {
-    // With other seeds the last record may reach into a sector with nothing but zeros of its own; damage in such a
-    // record cannot be told from a torn write, in this format or by official members.
+    // With other seeds, the last WAL record may extend into an all-zero sector. Neither we nor etcd can tell
+    // damage to such a record from a torn tail.
     let trial = Trial {
         seed: 1,
         ..Trial::default()
@@ -127,7 +129,7 @@ fn damage_in_each_byte_at_rest_is_refused_or_harmless() {
     world.damage_every_byte();
     assert_eq!(world.violations(), []);
     assert!(
-        world.counts()["damage refused"] > 5_000,
+        world.counts()["corruptions detected"] > 5_000,
         "{:?}",
         world.counts()
     );

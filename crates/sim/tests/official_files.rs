@@ -1,5 +1,5 @@
-//! The ways between an official server's files and ours, with the power going at every disk call:
-//! what is found afterwards is the old directory or the new one, whole, and never half.
+//! Cuts the power at every disk call of a takeover, restore, conversion back to etcd, or snapshot install.
+//! The result must be the complete old directory or the complete new one.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -28,9 +28,9 @@ use prost::Message as _;
 
 const MEMBER: MemberId = MemberId(1);
 const TERM: u64 = 2;
-/// The last entry that the database holds; the log goes on behind it.
+/// Index of the last entry in the database. The WAL has later ones.
 const IN_DATABASE: usize = 9;
-/// Up to here the log tells nothing, so that it is not enough without a state.
+/// Index of the WAL's snapshot record, so the WAL alone cannot rebuild the state.
 const BEFORE_LOG: u64 = 5;
 const OLD: Version = Version {
     major: 3,
@@ -57,7 +57,6 @@ fn member() -> PathBuf {
     "/data/member".into()
 }
 
-/// The entries of a short life.
 fn entries() -> Vec<Entry> {
     let add = Change::Add(Member::new(MEMBER, vec!["http://m:1".to_owned()], false));
     let add = add.to_wire(0, &Roster::new()).encode_to_vec();
@@ -118,14 +117,14 @@ fn apply_to(apply: &mut Apply, entries: &[Entry]) {
     }
 }
 
-/// The state that every way must lead to, as far as a hash tells it.
+/// Finishes any compaction and returns a fingerprint of the state.
 fn digest(apply: &mut Apply) -> String {
     while apply.compaction_pending() {
         apply.input(Input::CompactStep { records_max: 100 });
     }
     while apply.take_effect().is_some() {}
     apply.check_invariants();
-    let hash = apply.read_view().keys.hash_kv(0).expect("undamaged");
+    let hash = apply.read_view().keys.hash_kv(0).expect("the state is undamaged");
     format!("{} {hash:?}", apply.digest())
 }
 
@@ -135,17 +134,17 @@ fn expected() -> String {
     digest(&mut apply)
 }
 
-/// The database of an official server at an entry.
+/// Returns an etcd database file with the first `to` entries applied.
 fn database(to: usize) -> Vec<u8> {
     let mut apply = Apply::new(local());
     apply_to(&mut apply, &entries()[..to]);
     let backend = Backend::new(&apply).written_for(OLD);
     let mut sizing = Sizing::new(&backend);
-    while sizing.step(100).expect("it fits") {}
-    let layout = sizing.finish().expect("it fits");
-    let mut encoding = Encoding::new(&backend, layout).expect("it fits");
+    while sizing.step(100).expect("the database can be encoded") {}
+    let layout = sizing.finish().expect("the database can be encoded");
+    let mut encoding = Encoding::new(&backend, layout).expect("the database can be encoded");
     let mut file = Vec::new();
-    while let Some(blob) = encoding.blob(1 << 20).expect("it fits") {
+    while let Some(blob) = encoding.blob(1 << 20).expect("the database can be encoded") {
         file.extend_from_slice(&blob);
     }
     file
@@ -154,26 +153,25 @@ fn database(to: usize) -> Vec<u8> {
 fn write(disk: &Disk, path: &Path, bytes: &[u8]) {
     let mode = OpenMode::CreateNew { mode: FILE_MODE };
     let mut file = disk.open(path, mode).expect("a new file");
-    file.write_at(0, bytes).expect("room");
-    file.sync().expect("a sync");
-    let above = path.parent().expect("in a directory");
-    disk.sync_directory(above).expect("a sync");
+    file.write_at(0, bytes).expect("the disk has free space");
+    file.sync().expect("sync succeeds");
+    let above = path.parent().expect("the path has a parent");
+    disk.sync_directory(above).expect("sync succeeds");
 }
 
 fn make_directory(disk: &Disk, path: &Path) {
-    disk.create_directory(path, DIRECTORY_MODE).expect("free");
-    let above = path.parent().expect("in a directory");
-    disk.sync_directory(above).expect("a sync");
+    disk.create_directory(path, DIRECTORY_MODE).expect("the directory does not exist yet");
+    let above = path.parent().expect("the path has a parent");
+    disk.sync_directory(above).expect("sync succeeds");
 }
 
-/// A disk with the data directory, and in it nothing.
+/// A disk with an empty data directory.
 fn empty_disk() -> Disk {
     let disk = Disk::new(Random::new(7));
     make_directory(&disk, Path::new("/data"));
     disk
 }
 
-/// A disk with the directory of an official member.
 fn official_disk() -> Disk {
     let disk = empty_disk();
     make_directory(&disk, &member());
@@ -192,7 +190,6 @@ fn make_log(disk: &Disk) {
     make_log_of(disk, entries(), Some(&record));
 }
 
-/// A log with these entries, all committed.
 fn make_log_of(disk: &Disk, entries: Vec<Entry>, record: Option<&Snapshot>) {
     let metadata = Metadata {
         node: MEMBER,
@@ -213,7 +210,7 @@ fn make_log_of(disk: &Disk, entries: Vec<Entry>, record: Option<&Snapshot>) {
     if let Some(record) = record {
         opened.log.append_snapshot(Ticket(2), record, None);
     }
-    run_log(&mut opened).expect("it is written");
+    run_log(&mut opened).expect("WAL writes succeed");
 }
 
 fn run_log(opened: &mut wal::Opened<Disk>) -> Result<(), wal::WalError> {
@@ -229,7 +226,7 @@ fn run_log(opened: &mut wal::Opened<Disk>) -> Result<(), wal::WalError> {
     Ok(())
 }
 
-/// A start of ours: what it comes to.
+/// Opens the directory as the server does and returns the digest of its state.
 fn start(disk: &Disk) -> Result<String, Box<dyn std::error::Error>> {
     let member = member();
     official::settle(disk, &member)?;
@@ -256,8 +253,8 @@ fn start(disk: &Disk) -> Result<String, Box<dyn std::error::Error>> {
     Ok(digest(&mut apply))
 }
 
-/// Does `work` with the power going before and after each of its disk calls, then looks with
-/// `check`. How many calls there are.
+/// Runs `work` with a power loss before and after each disk call, and `check` after each. Returns the number
+/// of calls.
 fn with_each_crash<T>(
     prepared: &Disk,
     work: impl Fn(&Disk) -> Result<T, Box<dyn std::error::Error>>,
@@ -272,11 +269,11 @@ fn with_each_crash<T>(
             let disk = prepared.copy();
             disk.plan(disk.calls() + call, fault);
             let crashed = work(&disk);
-            let place = format!("{fault:?} at call {call} of {calls}");
-            assert!(crashed.is_err() || fault == Fault::CrashAfter, "{place}");
+            let context = format!("{fault:?} at call {call} of {calls}");
+            assert!(crashed.is_err() || fault == Fault::CrashAfter, "{context}");
             disk.forget_plan();
             disk.restart();
-            check(&disk, &place);
+            check(&disk, &context);
         }
     }
     calls
@@ -285,20 +282,19 @@ fn with_each_crash<T>(
 #[test]
 fn a_take_over_that_is_interrupted_is_not_begun_or_is_done() {
     let expected = expected();
-    let calls = with_each_crash(&official_disk(), start, |disk, place| {
-        let found = start(disk).unwrap_or_else(|error| panic!("{place}: {error}"));
-        assert_eq!(found, expected, "{place}");
-        let snap = disk.exists(&member().join("snap")).expect("a look");
+    let calls = with_each_crash(&official_disk(), start, |disk, context| {
+        let found = start(disk).unwrap_or_else(|error| panic!("{context}: {error}"));
+        assert_eq!(found, expected, "{context}");
+        let snap = disk.exists(&member().join("snap")).expect("the path can be checked");
         let kept = disk
             .exists(&member().join("official-1/db"))
-            .expect("a look");
-        assert!(!snap && kept, "{place}: the official files are kept");
+            .expect("the path can be checked");
+        assert!(!snap && kept, "{context}: the official files are kept");
     });
-    assert!(calls > 30, "{calls} calls are not a take-over");
+    assert!(calls > 30, "{calls} disk calls are too few for a takeover");
 }
 
-/// Does `work` with each of its disk calls failing, then looks with `check` at the disk if the work
-/// failed too.
+/// Fails each disk call of `work` in turn, and runs `check` whenever `work` returns an error.
 fn with_each_failure(
     prepared: &Disk,
     work: impl Fn(&Disk) -> Result<(), Box<dyn std::error::Error>>,
@@ -322,11 +318,11 @@ fn with_each_failure(
     assert!(failed > calls, "{failed} failures of {calls} calls");
 }
 
-/// The rest of a start comes later, so that the log is opened without faults.
+/// Opens the WAL beforehand, so that faults hit only the takeover.
 #[test]
 fn failed_take_over_leaves_the_official_files_as_they_were() {
     let prepared = official_disk();
-    let opened = wal::open(&prepared, &member().join("wal"), options()).expect("the log is whole");
+    let opened = wal::open(&prepared, &member().join("wal"), options()).expect("the WAL is intact");
     let recovered = opened.recovered.clone();
     drop(opened);
     let before = prepared.files();
@@ -340,8 +336,8 @@ fn failed_take_over_leaves_the_official_files_as_they_were() {
         )?;
         Ok(())
     };
-    with_each_failure(&prepared, take_over, |disk, place| {
-        assert_eq!(disk.files(), before, "{place}");
+    with_each_failure(&prepared, take_over, |disk, context| {
+        assert_eq!(disk.files(), before, "{context}");
     });
     let full = prepared.copy();
     full.set_capacity(full.used_bytes() + 3_000);
@@ -356,9 +352,9 @@ fn failed_restore_leaves_nothing_behind() {
     let before = prepared.files();
     for log in [None, Some(Path::new("/log"))] {
         let restore = |disk: &Disk| restore_with_log(disk, log);
-        with_each_failure(&prepared, restore, |disk, place| {
-            assert_eq!(disk.files(), before, "{place}");
-            restore(disk).unwrap_or_else(|error| panic!("{place}: {error}"));
+        with_each_failure(&prepared, restore, |disk, context| {
+            assert_eq!(disk.files(), before, "{context}");
+            restore(disk).unwrap_or_else(|error| panic!("{context}: {error}"));
         });
     }
 }
@@ -368,11 +364,11 @@ fn failed_way_back_leaves_a_directory_that_starts_and_no_half_database() {
     let expected = expected();
     let prepared = official_disk();
     start(&prepared).expect("no fault is planned");
-    with_each_failure(&prepared, give_back, |disk, place| {
+    with_each_failure(&prepared, give_back, |disk, context| {
         let half = member().join("snap.new/db");
-        assert!(!disk.exists(&half).expect("a look"), "{place}");
-        let found = start(disk).unwrap_or_else(|error| panic!("{place}: {error}"));
-        assert_eq!(found, expected, "{place}");
+        assert!(!disk.exists(&half).expect("the path can be checked"), "{context}");
+        let found = start(disk).unwrap_or_else(|error| panic!("{context}: {error}"));
+        assert_eq!(found, expected, "{context}");
     });
 }
 
@@ -407,17 +403,17 @@ fn a_restore_that_is_interrupted_left_nothing_or_is_done() {
     write(&prepared, Path::new("/saved"), &database(entries().len()));
     let whole = prepared.copy();
     restore(&whole).expect("no fault is planned");
-    let expected = start(&whole).expect("it was just made");
-    let calls = with_each_crash(&prepared, restore, |disk, place| {
-        if !disk.exists(&member()).expect("a look") {
+    let expected = start(&whole).expect("the restored directory opens");
+    let calls = with_each_crash(&prepared, restore, |disk, context| {
+        if !disk.exists(&member()).expect("the path can be checked") {
             let data = Path::new("/data");
-            assert!(official::is_free(disk, data).expect("a look"), "{place}");
-            restore(disk).unwrap_or_else(|error| panic!("{place}: {error}"));
+            assert!(official::is_free(disk, data).expect("the path can be checked"), "{context}");
+            restore(disk).unwrap_or_else(|error| panic!("{context}: {error}"));
         }
-        let found = start(disk).unwrap_or_else(|error| panic!("{place}: {error}"));
-        assert_eq!(found, expected, "{place}");
+        let found = start(disk).unwrap_or_else(|error| panic!("{context}: {error}"));
+        assert_eq!(found, expected, "{context}");
     });
-    assert!(calls > 30, "{calls} calls are not a restore");
+    assert!(calls > 30, "{calls} disk calls are too few for a restore");
 }
 
 fn give_back(disk: &Disk) -> Result<(), Box<dyn std::error::Error>> {
@@ -430,27 +426,26 @@ fn a_way_back_that_is_interrupted_leaves_a_directory_of_one_of_the_two() {
     let expected = expected();
     let prepared = official_disk();
     start(&prepared).expect("no fault is planned");
-    with_each_crash(&prepared.copy(), give_back, |disk, place| {
-        // An official server can start: what it reads is there and goes with the log.
-        let state = disk.exists(&member().join("state")).expect("a look");
+    with_each_crash(&prepared.copy(), give_back, |disk, context| {
+        // etcd must be able to start: the database exists and matches the WAL.
+        let state = disk.exists(&member().join("state")).expect("the path can be checked");
         if !state {
             let file = disk.open(&member().join("snap/db"), OpenMode::Read);
-            let reader = Reader::open(file.expect(place)).expect(place);
-            let imported = kvorum_member::backend::import::Imported::read(&reader).expect(place);
-            let log = wal::read(disk, &member().join("wal")).expect(place);
-            assert_eq!(imported.applied.0, log.snapshot.index(), "{place}");
+            let reader = Reader::open(file.expect(context)).expect(context);
+            let imported = kvorum_member::backend::import::Imported::read(&reader).expect(context);
+            let log = wal::read(disk, &member().join("wal")).expect(context);
+            assert_eq!(imported.applied.0, log.snapshot.index(), "{context}");
         }
-        // Ours can in any case.
-        let found = start(disk).unwrap_or_else(|error| panic!("{place}: {error}"));
-        assert_eq!(found, expected, "{place}");
+        // Kvorum must be able to start either way.
+        let found = start(disk).unwrap_or_else(|error| panic!("{context}: {error}"));
+        assert_eq!(found, expected, "{context}");
     });
 }
 
-/// The entry of our own checkpoint, and the last one of our own log, when a snapshot comes.
+/// The receiver's checkpoint index and last WAL index when the snapshot arrives.
 const CHECKPOINT: usize = 6;
 const OWN_LOG: usize = 8;
 
-/// A disk with a directory of ours that has fallen behind.
 fn behind_disk() -> Disk {
     let disk = empty_disk();
     make_directory(&disk, &member());
@@ -459,10 +454,10 @@ fn behind_disk() -> Disk {
     let executor = checkpoint::Executor::new(state_directory(&disk));
     let mut own = Apply::new(local());
     apply_to(&mut own, &entries()[..CHECKPOINT]);
-    assert!(checkpoint::receive(&executor, &mut own).expect("room"));
+    assert!(checkpoint::receive(&executor, &mut own).expect("the disk has free space"));
     executor
         .run(checkpoint::Job::Adopt, |_| ())
-        .expect("it is the only one");
+        .expect("the first checkpoint is adopted");
     disk
 }
 
@@ -470,55 +465,57 @@ fn state_directory(disk: &Disk) -> Directory<Disk> {
     Directory::new(disk.clone(), member().join("state"))
 }
 
-/// Size of segments of a state that is sent: small, so that reading it writes some.
+/// Small, so that loading a snapshot writes several segments.
 const SEGMENT_BYTES: u64 = 200;
 
+/// A resent snapshot must not collide with the segments of its first copy. If consensus discarded that copy,
+/// the new one must replace it, or the follower never catches up.
 #[test]
 fn the_same_state_sent_again_is_not_needed() {
     let database = &database(entries().len())[..];
     let disk = behind_disk();
     let executor = checkpoint::Executor::new(state_directory(&disk));
-    let named = LogIndex(entries().len() as u64);
-    let take = |named| checkpoint::take_in(&executor, database, named, local(), SEGMENT_BYTES);
+    let snapshot_index = LogIndex(entries().len() as u64);
+    let take = |snapshot_index| checkpoint::take_in(&executor, database, snapshot_index, local(), SEGMENT_BYTES);
     let before = disk.files();
-    let refused = take(LogIndex(named.0 + 1)).expect_err("another entry is announced");
+    let refused = take(LogIndex(snapshot_index.0 + 1)).expect_err("the announced index is wrong");
     assert!(
-        matches!(refused, checkpoint::ReceiveError::OtherEntry { found, .. } if found == named),
+        matches!(refused, checkpoint::ReceiveError::OtherEntry { found, .. } if found == snapshot_index),
         "{refused}"
     );
-    assert_eq!(disk.files(), before, "something is left of it");
-    let mut state = take(named).expect("room").expect("it is newer");
+    assert_eq!(disk.files(), before, "the rejected snapshot left files behind");
+    let mut state = take(snapshot_index).expect("the disk has free space").expect("the snapshot is newer");
     assert!(disk.files().len() > before.len(), "segments are written");
-    assert!(checkpoint::receive(&executor, &mut state).expect("room"));
+    assert!(checkpoint::receive(&executor, &mut state).expect("the disk has free space"));
     let received = disk.files();
-    let mut state = take(named)
-        .expect("room")
-        .expect("the other was not wanted");
-    assert!(checkpoint::receive(&executor, &mut state).expect("room"));
+    let mut state = take(snapshot_index)
+        .expect("the disk has free space")
+        .expect("the first snapshot was not adopted");
+    assert!(checkpoint::receive(&executor, &mut state).expect("the disk has free space"));
     assert_eq!(
         disk.files(),
         received,
-        "it has taken the place of the other"
+        "the second snapshot replaces the first"
     );
     let adopted = executor.run(checkpoint::Job::Adopt, |_| ());
-    adopted.expect("the state is there");
-    assert!(take(named).expect("room").is_none());
+    adopted.expect("the received snapshot exists");
+    assert!(take(snapshot_index).expect("the disk has free space").is_none());
 }
 
-/// The same state as a leader of ours sends it: as the files that it lies in.
+/// Returns the sample state in the snapshot format used between Kvorum members.
 fn files() -> Vec<u8> {
     let (all, disk) = (entries().len(), behind_disk());
     let executor = checkpoint::Executor::new(state_directory(&disk));
-    let (file, named) = (&database(all)[..], LogIndex(all as u64));
-    let taken = checkpoint::take_in(&executor, file, named, local(), SEGMENT_BYTES);
-    let mut apply = taken.expect("room").expect("it is newer");
-    assert!(checkpoint::receive(&executor, &mut apply).expect("room"));
+    let (file, snapshot_index) = (&database(all)[..], LogIndex(all as u64));
+    let taken = checkpoint::take_in(&executor, file, snapshot_index, local(), SEGMENT_BYTES);
+    let mut apply = taken.expect("the disk has free space").expect("the snapshot is newer");
+    assert!(checkpoint::receive(&executor, &mut apply).expect("the disk has free space"));
     let files = apply.files().len();
-    assert!(files > 1, "it lies in {files} files");
+    assert!(files > 1, "expected several segments, got {files}");
     let mut sending = Sending::new(&Backend::new(&apply));
     let mut stream = Vec::new();
     loop {
-        match sending.step().expect("undamaged") {
+        match sending.step().expect("the state is undamaged") {
             SendStep::Read(_) => {}
             SendStep::Bytes(bytes) => stream.extend_from_slice(&bytes),
             SendStep::End => return stream,
@@ -526,43 +523,41 @@ fn files() -> Vec<u8> {
     }
 }
 
-/// Bytes of such a stream that arrive together.
 const ARRIVING_BYTES: usize = 300;
 
 fn take_files(
     executor: &checkpoint::Executor<Disk>,
     stream: &[u8],
-    named: LogIndex,
+    snapshot_index: LogIndex,
 ) -> Result<Apply, Box<dyn std::error::Error>> {
-    let mut receiving = Receiving::begin(executor, named)?.expect("it is newer");
+    let mut receiving = Receiving::begin(executor, snapshot_index)?.expect("the snapshot is newer");
     for bytes in stream.chunks(ARRIVING_BYTES) {
         receiving.input(bytes)?;
     }
     Ok(receiving.finish(local())?)
 }
 
-/// What a leader sends.
 #[derive(Clone, Copy)]
 enum Sent<'a> {
     Database(&'a [u8]),
     Files(&'a [u8]),
 }
 
-/// Takes over the state that a leader sends, in the order of a running member.
+/// Performs the same steps, in the same order, as a running member.
 fn install(disk: &Disk, sent: Sent<'_>) -> Result<(), Box<dyn std::error::Error>> {
     let directory = state_directory(disk);
     let mut opened = wal::open(disk, &member().join("wal"), options())?;
-    let old = directory.manifest()?.expect("a checkpoint of its own");
+    let old = directory.manifest()?.expect("the member has a checkpoint");
     let executor = checkpoint::Executor::new(directory);
-    let named = LogIndex(entries().len() as u64);
+    let snapshot_index = LogIndex(entries().len() as u64);
     let mut state = match sent {
         Sent::Database(file) => {
-            let taken = checkpoint::take_in(&executor, file, named, local(), SEGMENT_BYTES)?;
-            taken.expect("it is newer")
+            let taken = checkpoint::take_in(&executor, file, snapshot_index, local(), SEGMENT_BYTES)?;
+            taken.expect("the snapshot is newer")
         }
-        Sent::Files(stream) => take_files(&executor, stream, named)?,
+        Sent::Files(stream) => take_files(&executor, stream, snapshot_index)?,
     };
-    assert!(checkpoint::receive(&executor, &mut state)?, "it is newer");
+    assert!(checkpoint::receive(&executor, &mut state)?, "the snapshot is newer");
     let index = state.applied();
     let record = Snapshot {
         index: Some(index.0),
@@ -599,32 +594,31 @@ fn files_that_are_interrupted_while_they_are_installed_leave_the_old_state_or_th
 
 fn check_install(sent: Sent<'_>) {
     let prepared = behind_disk();
-    let old = start(&prepared.copy()).expect("nothing was done yet");
+    let old = start(&prepared.copy()).expect("the original directory opens");
     let whole = prepared.copy();
     install(&whole, sent).expect("no fault is planned");
-    let new = start(&whole).expect("it was just installed");
+    let new = start(&whole).expect("the installed snapshot opens");
     assert_ne!(old, new);
     let (seen_old, seen_new) = (Cell::new(0), Cell::new(0));
     let calls = with_each_crash(
         &prepared,
         |disk| install(disk, sent),
-        |disk, place| {
-            let found = start(disk).unwrap_or_else(|error| panic!("{place}: {error}"));
-            assert!(found == old || found == new, "{place}: {found}");
+        |disk, context| {
+            let found = start(disk).unwrap_or_else(|error| panic!("{context}: {error}"));
+            assert!(found == old || found == new, "{context}: {found}");
             let seen = if found == old { &seen_old } else { &seen_new };
             seen.set(seen.get() + 1);
-            // Whatever is there, the next snapshot is taken in.
+            // Leftover files must not block the next snapshot.
             if found == old {
-                install(disk, sent).unwrap_or_else(|error| panic!("{place}: {error}"));
-                assert_eq!(start(disk).expect("it was just installed"), new, "{place}");
+                install(disk, sent).unwrap_or_else(|error| panic!("{context}: {error}"));
+                assert_eq!(start(disk).expect("the installed snapshot opens"), new, "{context}");
             }
         },
     );
-    assert!(calls > 20, "{calls} calls are not an installation");
+    assert!(calls > 20, "{calls} disk calls are too few for an install");
     assert!(seen_old.get() > 10 && seen_new.get() > 3);
 }
 
-/// Bytes that are not what they were are refused, and nothing is moved.
 #[test]
 fn a_damaged_database_stays_where_it_is() {
     let disk = official_disk();
@@ -632,8 +626,8 @@ fn a_damaged_database_stays_where_it_is() {
     disk.flip_bit(&path, 2 * 4096 + 3, 1);
     let error = start(&disk).expect_err("a damaged page").to_string();
     assert!(error.contains("snap/db: page"), "{error}");
-    assert!(disk.exists(&path).expect("a look"));
-    let opened = wal::open(&disk, &member().join("wal"), options()).expect("the log is whole");
+    assert!(disk.exists(&path).expect("the path can be checked"));
+    let opened = wal::open(&disk, &member().join("wal"), options()).expect("the WAL is intact");
     let again = official::take_over(
         &disk,
         &member(),

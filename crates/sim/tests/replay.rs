@@ -1,4 +1,4 @@
-//! A run is a function of its seed.
+//! Runs are deterministic.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ fn same_seed_gives_the_same_log_byte_for_byte() {
         let (first, second) = (run(), run());
         assert!(
             first.lines.len() > 1_000,
-            "seed {seed}: a log too short to show anything"
+            "seed {seed}: event log is too short for a useful comparison"
         );
         let differs = first
             .lines

@@ -1,4 +1,4 @@
-//! A list only grows at its end.
+//! Checks that lists are append-only.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use crate::history::{Change, History};
 use crate::workload::appends::KEYS;
 use crate::workload::said;
 
-/// Each value of a list is the one before with one element more, or begins anew with one.
+/// Each write either appends one element or restarts the list with one element.
 pub(super) fn grow_at_their_end(history: &History) -> Result<(), String> {
     let mut lists: BTreeMap<&Bytes, &str> = BTreeMap::new();
     for (revision, (_, changes)) in &history.published {
@@ -29,7 +29,7 @@ pub(super) fn grow_at_their_end(history: &History) -> Result<(), String> {
     Ok(())
 }
 
-/// Keys of lists are a letter and two digits.
+/// List keys are a letter followed by two digits.
 fn is_list(key: &[u8]) -> bool {
     matches!(key, [letter, b'0'..=b'9', b'0'..=b'9'] if *letter == KEYS as u8)
 }

@@ -1,4 +1,4 @@
-//! A lease takes with it what hangs on it: all of it, at once and for good.
+//! Checks that the keys of a lease are deleted atomically when the lease ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::lease::Known;
 use crate::history::{Change, History, Outcome, Reply, Request};
 
-/// What hangs on which lease, moved forward in the order of revisions.
+/// The keys attached to each lease, replayed in revision order.
 #[derive(Default)]
 struct Attached<'a> {
     lease_of: BTreeMap<&'a Bytes, i64>,
@@ -15,14 +15,14 @@ struct Attached<'a> {
     ended: BTreeSet<i64>,
 }
 
-/// When a lease ends its keys vanish in one revision; once its end is acknowledged none is left; and nothing is attached to it
-/// afterwards. Ids of leases are used once.
+/// A lease's keys are deleted in one revision, none remains after an acknowledged revoke, and none is
+/// attached later. Relies on lease IDs never being reused.
 pub(super) fn right(history: &History) -> Result<(), String> {
     let known = Known::new(history);
     let mut revokes = acknowledged_revokes(history);
     let mut attached = Attached::default();
     for (revision, (at, changes)) in &history.published {
-        // What was revoked while the store stood at an earlier revision.
+        // Check the revokes acknowledged at earlier revisions first.
         let later = revokes.split_off(revision);
         attached.judge(std::mem::replace(&mut revokes, later))?;
         let mut ended = BTreeSet::new();
@@ -33,7 +33,7 @@ pub(super) fn right(history: &History) -> Result<(), String> {
                 Change::Put(pair) if pair.lease != 0 => {
                     attached
                         .attach(key, pair.lease)
-                        .map_err(|story| format!("revision {revision}: {story}"))?;
+                        .map_err(|details| format!("revision {revision}: {details}"))?;
                 }
                 Change::Put(_) => {}
                 Change::Delete(_) if known.somebody_deleted(key, *revision, *at) => {}
@@ -43,13 +43,13 @@ pub(super) fn right(history: &History) -> Result<(), String> {
         for lease in ended {
             attached
                 .end(lease)
-                .map_err(|story| format!("revision {revision}: {story}"))?;
+                .map_err(|details| format!("revision {revision}: {details}"))?;
         }
     }
     attached.judge(revokes)
 }
 
-/// Leases by the revision at which their end was acknowledged.
+/// Returns the revoked leases, keyed by the revision in the response.
 fn acknowledged_revokes(history: &History) -> BTreeMap<i64, Vec<i64>> {
     let mut revokes: BTreeMap<i64, Vec<i64>> = BTreeMap::new();
     for operation in &history.operations {
@@ -86,7 +86,7 @@ impl<'a> Attached<'a> {
         self.ended.insert(lease);
         match self.keys_of.remove(&lease) {
             Some(left) if !left.is_empty() => Err(format!(
-                "lease {lease} has ended and {left:?} still hang on it"
+                "lease {lease} has ended, but {left:?} are still attached"
             )),
             Some(_) | None => Ok(()),
         }
@@ -96,7 +96,7 @@ impl<'a> Attached<'a> {
         for (revision, leases) in revokes {
             for lease in leases {
                 let ended = self.end(lease);
-                ended.map_err(|story| format!("acknowledged at {revision}: {story}"))?;
+                ended.map_err(|details| format!("acknowledged at {revision}: {details}"))?;
             }
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! A counter goes up by one with each write, and no raise that was acknowledged is missing.
+//! Checks that counters lose no increment.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::history::{Change, History};
 use crate::workload::counters::{KEYS, number};
 
-/// Each value of a counter is the one before and one more; a deleted counter begins anew.
+/// Each write adds one to the previous value. A deleted counter restarts at zero.
 pub(super) fn go_up_by_one(history: &History) -> Result<(), String> {
     let mut counters: BTreeMap<&Bytes, u64> = BTreeMap::new();
     for (revision, (_, changes)) in &history.published {

@@ -1,4 +1,4 @@
-//! What is published stays, comes from somebody, and holds all that was acknowledged.
+//! Checks that the published changes include every acknowledged write and no phantom writes.
 
 use std::collections::BTreeMap;
 
@@ -6,20 +6,20 @@ use bytes::Bytes;
 
 use crate::history::{Change, History, Operation, Outcome, Reply, Request, Write};
 
-/// Revisions are published one after another, starting at 2.
+/// Revisions are contiguous, starting at 2.
 pub(super) fn no_gap(history: &History) -> Result<(), String> {
     for (expected, found) in (2..).zip(history.published.keys()) {
         if *found != expected {
             return Err(format!(
-                "revision {found} was published where {expected} was due"
+                "revision {found} was published, expected {expected}"
             ));
         }
     }
     Ok(())
 }
 
-/// Every published change was asked for by some request that may have happened, and by one only; a request makes one
-/// revision at most. Deletions without a request are those of leases.
+/// Every published put comes from a request that was not refused, and appears only once. The lease checker
+/// covers deletes.
 pub(super) fn nothing_invented(history: &History) -> Result<(), String> {
     let mut writers: BTreeMap<&Bytes, &Operation> = BTreeMap::new();
     for operation in &history.operations {
@@ -35,14 +35,14 @@ pub(super) fn nothing_invented(history: &History) -> Result<(), String> {
             let Change::Put(pair) = change else { continue };
             let Some(operation) = writers.get(&pair.value) else {
                 return Err(format!(
-                    "revision {revision}: nobody wrote {:?}",
+                    "revision {revision}: no client wrote {:?}",
                     pair.value
                 ));
             };
-            let asked = written(&operation.request)
+            let was_requested = written(&operation.request)
                 .iter()
                 .any(|(key, value)| *key == &pair.key && *value == &pair.value);
-            if !asked {
+            if !was_requested {
                 return Err(format!(
                     "revision {revision}: {:?} under the wrong key",
                     pair.value
@@ -59,7 +59,7 @@ pub(super) fn nothing_invented(history: &History) -> Result<(), String> {
     Ok(())
 }
 
-/// Every acknowledged write is published at the revision it was acknowledged with, whole.
+/// Every acknowledged write is published in full at the revision in its response.
 pub(super) fn nothing_lost(history: &History) -> Result<(), String> {
     for operation in &history.operations {
         let Outcome::Replied(reply) = &operation.outcome else {
@@ -71,17 +71,17 @@ pub(super) fn nothing_lost(history: &History) -> Result<(), String> {
         let revision = reply.revision().unwrap_or_default();
         let Some((_, changes)) = history.published.get(&revision) else {
             return Err(format!(
-                "acknowledged at {revision} and gone: {operation:?}"
+                "acknowledged revision {revision} was never published: {operation:?}"
             ));
         };
         for (key, value) in written(&operation.request) {
-            let there = changes.iter().any(|change| match change {
+            let is_published = changes.iter().any(|change| match change {
                 Change::Put(pair) => pair.key == *key && pair.value == *value,
                 Change::Delete(_) => false,
             });
-            if !there {
+            if !is_published {
                 return Err(format!(
-                    "acknowledged at {revision} and not there: {operation:?}"
+                    "acknowledged write is missing from revision {revision}: {operation:?}"
                 ));
             }
         }
@@ -89,7 +89,7 @@ pub(super) fn nothing_lost(history: &History) -> Result<(), String> {
             && txn.writes.len() != changes.len()
         {
             return Err(format!(
-                "acknowledged at {revision}, where {changes:?} are: {operation:?}"
+                "revision {revision} contains {changes:?}, which does not match {operation:?}"
             ));
         }
         if let (Request::Delete(keys), Reply::Done { deleted, .. }) = (&operation.request, reply) {
@@ -107,7 +107,6 @@ pub(super) fn nothing_lost(history: &History) -> Result<(), String> {
     Ok(())
 }
 
-/// Keys and values that a request writes.
 fn written(request: &Request) -> Vec<(&Bytes, &Bytes)> {
     match request {
         Request::Put { key, value, .. } => vec![(key, value)],
@@ -123,7 +122,6 @@ fn written(request: &Request) -> Vec<(&Bytes, &Bytes)> {
     }
 }
 
-/// Whether an acknowledged request made a revision.
 fn changed_something(request: &Request, reply: &Reply) -> bool {
     match (request, reply) {
         (Request::Put { .. }, _) => true,

@@ -1,11 +1,11 @@
-//! Who speaks as the leader of an election is the candidate who came first, of those that are there.
+//! Checks that only the oldest candidate of an election acts as its leader.
 
 use super::state::State;
 use crate::history::{Change, History, Keys};
 use crate::workload::elections::{CANDIDATES, SPEECH};
 use crate::workload::said;
 
-/// At each revision at which somebody spoke, he was the first candidate.
+/// Every proclamation comes from the candidate with the lowest create revision.
 pub(super) fn the_first_speaks(history: &History) -> Result<(), String> {
     let candidates = Keys {
         start: CANDIDATES.into(),
@@ -19,11 +19,11 @@ pub(super) fn the_first_speaks(history: &History) -> Result<(), String> {
                 continue;
             }
             state.go_to(revision - 1);
-            let there = state.select(&candidates);
-            let first = there.iter().min_by_key(|pair| pair.create_revision);
+            let current = state.select(&candidates);
+            let first = current.iter().min_by_key(|pair| pair.create_revision);
             if first.is_none_or(|first| first.key != said(&pair.value)) {
                 return Err(format!(
-                    "at revision {revision} {:?} spoke, the first was {first:?}",
+                    "revision {revision}: {:?} proclaimed, but the oldest candidate was {first:?}",
                     pair.value
                 ));
             }

@@ -1,34 +1,34 @@
-//! A compaction takes away what nobody may read any more, and nothing else.
+//! Checks that compaction removes only history below the compaction revision.
 
 use super::state::State;
 use crate::history::{History, Outcome, Request};
 
-/// What every member holds at rest of its compacted revision and of later ones is what was published; nobody is compacted
-/// further than somebody asked for.
+/// At the end of a run, each member's readable revisions match the published changes, and no member has
+/// compacted further than requested.
 pub(super) fn keeps_what_it_must(history: &History) -> Result<(), String> {
-    let asked = history.operations.iter();
-    let asked = asked.filter(|operation| !matches!(operation.outcome, Outcome::Refused(_)));
-    let asked = asked.filter_map(|operation| match operation.request {
+    let requested = history.operations.iter();
+    let requested = requested.filter(|operation| !matches!(operation.outcome, Outcome::Refused(_)));
+    let requested = requested.filter_map(|operation| match operation.request {
         Request::Compact { revision } => Some(revision),
         _ => None,
     });
-    let furthest = asked.max().unwrap_or_default();
-    let mut kept: Vec<_> = history.kept.iter().collect();
-    kept.sort_by_key(|kept| kept.revision);
+    let furthest = requested.max().unwrap_or_default();
+    let mut sample: Vec<_> = history.kept.iter().collect();
+    sample.sort_by_key(|sample| sample.revision);
     let mut state = State::new(history);
-    for kept in kept {
-        if kept.compacted > furthest {
+    for sample in sample {
+        if sample.compacted > furthest {
             return Err(format!(
-                "member {} is compacted at {}, nobody asked for more than {furthest}",
-                kept.member, kept.compacted
+                "member {} compacted to {}, but the highest requested revision is {furthest}",
+                sample.member, sample.compacted
             ));
         }
-        state.go_to(kept.revision);
+        state.go_to(sample.revision);
         let expected = state.all();
-        if kept.pairs != expected {
+        if sample.pairs != expected {
             return Err(format!(
-                "member {} is compacted at {} and holds of revision {} {:?}, published was {expected:?}",
-                kept.member, kept.compacted, kept.revision, kept.pairs
+                "member {} (compacted to {}) has at revision {}: {:?}, expected {expected:?}",
+                sample.member, sample.compacted, sample.revision, sample.pairs
             ));
         }
     }

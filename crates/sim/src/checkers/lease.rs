@@ -1,4 +1,4 @@
-//! A lease lives at least as long as was promised.
+//! Checks that a lease lives at least as long as its acknowledged TTL.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,19 +8,19 @@ use kvorum_proto::ids::Moment;
 
 use crate::history::{Change, History, Operation, Outcome, Refusal, Reply, Request, Write};
 
-/// A lifetime is counted by a member's clock, which may be off by so many millionths.
+/// Tolerated drift of the member clock that measures a TTL, in parts per million.
 const CLOCK_DRIFT_MAX_PPM: u64 = 2_000;
 
-/// What the history says about leases and deletions, arranged so that a question costs little.
+/// The lease operations and deletes of a history, indexed for fast lookup.
 pub(super) struct Known<'a> {
     history: &'a History,
     /// Acknowledged deletes by their revision.
     deletes: BTreeMap<i64, &'a Operation>,
-    /// Deletes of which nobody knows when or whether they happened.
+    /// Deletes with an unknown outcome.
     open_deletes: Vec<&'a Operation>,
-    /// When the revoke of a lease was first asked for.
+    /// Time of the first revoke request for each lease.
     revokes: BTreeMap<i64, Moment>,
-    /// Answers that promised a lifetime: when they were known, and until when they hold.
+    /// Acknowledged grants and keep-alives of each lease.
     promises: BTreeMap<i64, Vec<Promise<'a>>>,
 }
 
@@ -31,7 +31,7 @@ pub(super) struct Promise<'a> {
 }
 
 impl Promise<'_> {
-    /// Until when the lease lives for sure: clocks that were put ahead since have taken from it.
+    /// Returns the earliest time the lease may expire, allowing for forward clock jumps.
     pub(super) fn holds_until(&self, history: &History) -> Moment {
         let jumps = history.clock_jumps.iter();
         let jumps = jumps.filter(|(at, _)| self.operation.invoked <= *at && *at <= self.until);
@@ -112,12 +112,11 @@ impl<'a> Known<'a> {
         self.deletes.get(&revision).is_some_and(covers) || self.open_deletes.iter().any(covers)
     }
 
-    /// Whether the end of the lease was asked for.
     pub(super) fn somebody_revoked(&self, lease: i64, at: Moment) -> bool {
         self.revokes.get(&lease).is_some_and(|asked| *asked <= at)
     }
 
-    /// The promise that reaches furthest, of those known by then.
+    /// Returns the latest-expiring guarantee acknowledged by `known_by`.
     pub(super) fn promised(&self, lease: i64, known_by: Moment) -> Option<&Promise<'a>> {
         let promises = self.promises.get(&lease)?.iter();
         promises
@@ -126,7 +125,6 @@ impl<'a> Known<'a> {
     }
 }
 
-/// Whether a request deletes the key.
 fn deletes(request: &Request, key: &[u8]) -> bool {
     match request {
         Request::Delete(keys) => keys.contains(key),
@@ -150,13 +148,13 @@ fn lease_of(request: &Request) -> Option<i64> {
     }
 }
 
-/// The shortest time that a member's clock may take for so many seconds.
+/// Returns the real time in which the fastest clock advances by `seconds`.
 fn by_any_clock(seconds: u64) -> Duration {
     Duration::from_micros(seconds * (1_000_000 - CLOCK_DRIFT_MAX_PPM))
 }
 
-/// No key vanishes with its lease before the lifetime has passed that was promised last, counted from the moment the
-/// promise was asked for; unless somebody asked for it. Nor does a key vanish that hangs on no lease.
+/// Without a delete or revoke request, a key disappears only when its lease's TTL has elapsed. The TTL counts
+/// from when the grant or keep-alive was sent.
 pub(super) fn never_early(history: &History) -> Result<(), String> {
     let known = Known::new(history);
     let mut attached: BTreeMap<&Bytes, i64> = BTreeMap::new();
@@ -175,7 +173,7 @@ pub(super) fn never_early(history: &History) -> Result<(), String> {
             }
             if lease == 0 {
                 return Err(format!(
-                    "revision {revision} deleted {key:?}, which nobody asked for"
+                    "revision {revision} deleted {key:?}, which has no lease and no delete request"
                 ));
             }
             if known.somebody_revoked(lease, *at) {
@@ -197,7 +195,7 @@ pub(super) fn never_early(history: &History) -> Result<(), String> {
     Ok(())
 }
 
-/// Nobody is told that a lease is gone while it was promised to live.
+/// No client gets "lease not found" before the acknowledged TTL has elapsed.
 pub(super) fn never_denied(history: &History) -> Result<(), String> {
     let known = Known::new(history);
     for operation in &history.operations {
@@ -221,7 +219,7 @@ pub(super) fn never_denied(history: &History) -> Result<(), String> {
         let promise = known.promised(lease, operation.invoked);
         if let Some(promise) = promise.filter(|promise| returned < promise.holds_until(history)) {
             return Err(format!(
-                "denied: {operation:?}, promised by {:?}",
+                "live lease reported as missing: {operation:?}, TTL acknowledged by {:?}",
                 promise.operation
             ));
         }

@@ -1,15 +1,14 @@
-//! One order explains all answers, and it is the order of real time wherever real time has one.
+//! Checks that the revision order explains every response and agrees with real time.
 
 use kvorum_proto::ids::Moment;
 
 use super::state::State;
 use crate::history::{History, Holds, Operation, Outcome, Pair, Reply, Request, Txn};
 
-/// No answer is of an earlier revision than what was published when the request was sent, and none of a later one than
-/// what was published when the answer came.
+/// A response's revision lies between the newest published revisions at invocation and at return.
 ///
-/// Publication is when a change can first be seen, so this is stronger than to compare answers with one another.
-/// Serializable reads are free to be of an older revision.
+/// A change is visible once it is published, so this is stricter than comparing responses with each other.
+/// Serializable reads may be stale.
 pub(super) fn respects_real_time(history: &History) -> Result<(), String> {
     let published: Vec<(Moment, i64)> = history
         .published
@@ -28,14 +27,14 @@ pub(super) fn respects_real_time(history: &History) -> Result<(), String> {
             continue;
         };
         let before = newest_at(operation.invoked, false);
-        let is_free = matches!(
+        let may_be_stale = matches!(
             operation.request,
             Request::Range {
                 serializable: true,
                 ..
             }
         );
-        if revision < before && !is_free {
+        if revision < before && !may_be_stale {
             return Err(format!(
                 "answered with revision {revision} although {before} had been published: {operation:?}"
             ));
@@ -50,19 +49,19 @@ pub(super) fn respects_real_time(history: &History) -> Result<(), String> {
     Ok(())
 }
 
-/// A read holds exactly the pairs of its revision.
+/// A read returns exactly the pairs that existed at its revision.
 pub(super) fn reads_match(history: &History) -> Result<(), String> {
     let mut reads: Vec<(i64, &Operation)> = Vec::new();
     for operation in &history.operations {
         if let (
             Request::Range {
-                revision: asked, ..
+                revision: requested, ..
             },
             Outcome::Replied(reply),
         ) = (&operation.request, &operation.outcome)
         {
             let answered = reply.revision().unwrap_or_default();
-            reads.push((if *asked > 0 { *asked } else { answered }, operation));
+            reads.push((if *requested > 0 { *requested } else { answered }, operation));
         }
     }
     reads.sort_by_key(|(revision, _)| *revision);
@@ -74,23 +73,23 @@ pub(super) fn reads_match(history: &History) -> Result<(), String> {
             Outcome::Replied(Reply::Pairs { pairs, count, .. }),
         ) = (&operation.request, &operation.outcome)
         else {
-            return Err(format!("a read was not answered with pairs: {operation:?}"));
+            return Err(format!("unexpected response type for a read: {operation:?}"));
         };
         let mut expected = state.select(keys);
-        let there = expected.len();
+        let total = expected.len();
         if *limit > 0 {
             expected.truncate(*limit as usize);
         }
-        if *count != there as i64 || *pairs != expected {
+        if *count != total as i64 || *pairs != expected {
             return Err(format!(
-                "at revision {revision} expected {expected:?} of {there}: {operation:?}"
+                "at revision {revision} expected {expected:?} of {total}: {operation:?}"
             ));
         }
     }
     Ok(())
 }
 
-/// A condition held or failed as the state just before says.
+/// A transaction succeeds exactly if its conditions hold in the preceding state.
 pub(super) fn conditions_match(history: &History) -> Result<(), String> {
     let mut transactions: Vec<(i64, &Txn, &Operation)> = Vec::new();
     for operation in &history.operations {
@@ -103,7 +102,7 @@ pub(super) fn conditions_match(history: &History) -> Result<(), String> {
             }),
         ) = (&operation.request, &operation.outcome)
         {
-            // What was made is judged on the revision before its own.
+            // A successful transaction creates a revision, so its conditions saw the previous one.
             transactions.push((revision - i64::from(*succeeded), txn, operation));
         }
     }
@@ -117,21 +116,21 @@ pub(super) fn conditions_match(history: &History) -> Result<(), String> {
         else {
             continue;
         };
-        let there: Vec<Option<Pair>> = txn
+        let actual: Vec<Option<Pair>> = txn
             .conditions
             .iter()
             .map(|condition| state.get(&condition.key).cloned())
             .collect();
-        let held = txn.conditions.iter().zip(&there).all(|(condition, pair)| {
+        let held = txn.conditions.iter().zip(&actual).all(|(condition, pair)| {
             let pair = pair.as_ref();
             match condition.holds {
-                Holds::Modified(asked) => pair.map_or(0, |pair| pair.mod_revision) == asked,
-                Holds::Created(asked) => pair.map_or(0, |pair| pair.create_revision) == asked,
+                Holds::Modified(expected) => pair.map_or(0, |pair| pair.mod_revision) == expected,
+                Holds::Created(expected) => pair.map_or(0, |pair| pair.create_revision) == expected,
             }
         });
-        if held != *succeeded || (!held && *found != there) {
+        if held != *succeeded || (!held && *found != actual) {
             return Err(format!(
-                "at revision {revision} there was {there:?}: {operation:?}"
+                "revision {revision} contains {actual:?}, which contradicts {operation:?}"
             ));
         }
     }

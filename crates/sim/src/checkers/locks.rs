@@ -1,4 +1,4 @@
-//! A lock has one holder, and its creation revision is a fence.
+//! Checks mutual exclusion and fencing tokens of locks.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::history::{Change, History, Holds, Outcome, Reply, Request, Write};
 use crate::workload::locks::{FENCED, LOCK};
 use crate::workload::said;
 
-/// What is written under the lock carries the creation revision of the lock that is there, so fences never fall.
+/// Each write under the lock carries the current lock's create revision, and these tokens never decrease.
 pub(super) fn fence(history: &History) -> Result<(), String> {
     let mut state = State::new(history);
     let mut highest = 0;
@@ -34,12 +34,12 @@ pub(super) fn fence(history: &History) -> Result<(), String> {
     Ok(())
 }
 
-/// Nobody gets the lock while its holder has a promise that his lease lives, and has not let go.
+/// No client acquires the lock until the holder releases it or the holder's lease may have ended.
 pub(super) fn one_holder(history: &History) -> Result<(), String> {
     let leases = Known::new(history);
-    // When somebody may first have let go of the lock that was created at a revision.
-    let mut let_go: BTreeMap<i64, Moment> = BTreeMap::new();
-    let mut taken: Vec<(i64, i64)> = Vec::new();
+    // Earliest possible release time, keyed by the lock's create revision.
+    let mut releases: BTreeMap<i64, Moment> = BTreeMap::new();
+    let mut acquisitions: Vec<(i64, i64)> = Vec::new();
     for operation in &history.operations {
         let Request::Txn(txn) = &operation.request else {
             continue;
@@ -49,7 +49,7 @@ pub(super) fn one_holder(history: &History) -> Result<(), String> {
                 if let (Holds::Created(fence), false) =
                     (condition.holds, matches!(outcome, Outcome::Refused(_)))
                 {
-                    let first = let_go.entry(fence).or_insert(operation.invoked);
+                    let first = releases.entry(fence).or_insert(operation.invoked);
                     *first = operation.invoked.min(*first);
                 }
             }
@@ -61,28 +61,28 @@ pub(super) fn one_holder(history: &History) -> Result<(), String> {
                     succeeded: true,
                     ..
                 }),
-            ) if key == LOCK => taken.push((*revision, *lease)),
+            ) if key == LOCK => acquisitions.push((*revision, *lease)),
             _ => {}
         }
     }
-    taken.sort_unstable();
-    for pair in taken.windows(2) {
+    acquisitions.sort_unstable();
+    for pair in acquisitions.windows(2) {
         let ((fence, lease), (next, _)) = (pair[0], pair[1]);
         let Some((at, _)) = history.published.get(&next) else {
             continue;
         };
-        let is_let_go = let_go.get(&fence).is_some_and(|first| first <= at);
+        let is_released = releases.get(&fence).is_some_and(|first| first <= at);
         let deleted = history.operations.iter().any(|operation| {
             matches!(&operation.request, Request::Delete(keys) if keys.contains(LOCK.as_bytes()))
         });
-        if is_let_go || deleted || leases.somebody_revoked(lease, *at) {
+        if is_released || deleted || leases.somebody_revoked(lease, *at) {
             continue;
         }
         let promise = leases.promised(lease, *at);
         let until = promise.map_or(Moment::default(), |promise| promise.holds_until(history));
         if *at < until {
             return Err(format!(
-                "the lock of fence {fence} was promised until {until:?} and given to {next} at {at:?}"
+                "lock with token {fence} was held until {until:?}, but token {next} acquired it at {at:?}"
             ));
         }
     }

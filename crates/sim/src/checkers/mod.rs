@@ -1,7 +1,10 @@
-//! Judges of a [`History`]. Each is named after what it holds, and none knows the machines.
+//! Checkers for a recorded [`History`]. They know nothing about the state machines.
 //!
-//! The store's revision makes the judgement exact: every change names its place in one total order, so a history is
-//! linearizable if that order explains every answer and never contradicts real time. No search is needed.
+//! Revisions put all changes in a total order. A history is linearizable if that order explains every
+//! response and agrees with real time, so no search is needed.
+//!
+//! To add a request type, add a variant in `history`, its encoding in `world/wire.rs`, its rules here, and a
+//! test in `tests.rs` showing that an invalid history is reported.
 
 mod appends;
 mod attachments;
@@ -18,64 +21,64 @@ mod watch;
 
 use crate::history::History;
 
-/// A property that does not hold, and what shows it.
+/// A violated property.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// The property.
+    /// Name of the property.
     pub property: &'static str,
-    /// What was seen and what should have been.
+    /// Observed and expected behaviour.
     pub story: String,
 }
 
-/// Everything that every history must satisfy.
+/// Runs all checkers and returns their violations.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();
-    let mut judge = |property, result: Result<(), String>| {
-        if let Err(story) = result {
-            violations.push(Violation { property, story });
+    let mut record = |property, result: Result<(), String>| {
+        if let Err(details) = result {
+            violations.push(Violation { property, story: details });
         }
     };
-    judge("revisions have no gap", durable::no_gap(history));
-    judge("nothing invented", durable::nothing_invented(history));
-    judge("nothing acknowledged lost", durable::nothing_lost(history));
-    judge("linearizable", linearizable::respects_real_time(history));
-    judge(
-        "reads are of their revision",
+    record("revisions have no gap", durable::no_gap(history));
+    record("no phantom writes", durable::nothing_invented(history));
+    record("no acknowledged write is lost", durable::nothing_lost(history));
+    record("linearizable", linearizable::respects_real_time(history));
+    record(
+        "reads match their revision",
         linearizable::reads_match(history),
     );
-    judge(
-        "conditions were judged rightly",
+    record(
+        "transaction conditions are correct",
         linearizable::conditions_match(history),
     );
-    judge(
-        "watch ordered, unique, without gap, atomic",
+    record(
+        "watch events are ordered, unique, complete, atomic",
         watch::complete(history),
     );
-    judge("watch bookmarks are true", watch::bookmarks(history));
-    judge("watchers catch up", watch::caught_up(history));
-    judge(
-        "watches end by compactions only",
+    record("progress notifications are correct", watch::bookmarks(history));
+    record("watchers catch up", watch::caught_up(history));
+    record(
+        "only compaction cancels watches",
         watch::ended_by_compactions(history),
     );
-    judge("lease never early", lease::never_early(history));
-    judge("lease never denied", lease::never_denied(history));
-    judge("lease takes what hangs on it", attachments::right(history));
-    judge("watch tells what was before", watch::before(history));
-    judge(
-        "compaction keeps what it must",
+    record("leases never expire early", lease::never_early(history));
+    record("live leases are always found", lease::never_denied(history));
+    record("keys are deleted with their lease", attachments::right(history));
+    record("watch prev_kv is correct", watch::before(history));
+    record(
+        "compaction retains later revisions",
         kept::keeps_what_it_must(history),
     );
-    judge("counters go up by one", counters::go_up_by_one(history));
-    judge("sets lose nothing", sets::lose_nothing(history));
-    judge(
-        "lists grow at their end",
+    record("counters go up by one", counters::go_up_by_one(history));
+    record("sets lose no elements", sets::lose_nothing(history));
+    record(
+        "lists are append-only",
         appends::grow_at_their_end(history),
     );
-    judge("lock has its revision as a fence", locks::fence(history));
-    judge("lock has one holder", locks::one_holder(history));
-    judge(
-        "election: the first speaks",
+    record("lock fencing tokens are valid", locks::fence(history));
+    record("lock has one holder", locks::one_holder(history));
+    record(
+        "the oldest candidate leads",
         elections::the_first_speaks(history),
     );
     violations

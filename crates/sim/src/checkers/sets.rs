@@ -1,5 +1,5 @@
-//! A read of a set holds each element that was there all the while. It is judged by what clients were told, not by what
-//! members published.
+//! Checks that a read of a set returns every element present throughout the read. Uses only client responses,
+//! not published changes.
 
 use std::collections::BTreeMap;
 
@@ -9,16 +9,16 @@ use kvorum_proto::ids::Moment;
 use crate::history::{History, Keys, Operation, Outcome, Reply, Request, Write};
 use crate::workload::sets::ELEMENTS;
 
-/// When an element was there for sure, and until when.
+/// The interval in which an element was certainly in the set.
 #[derive(Debug)]
 struct Element {
     asked: Moment,
     added: Moment,
-    /// When somebody may first have taken it out.
+    /// Earliest possible removal.
     until: Option<Moment>,
 }
 
-/// No read that began when an element had been added misses it, unless somebody was about to take it out.
+/// A read that starts after an insert sees the element, unless a removal may have taken effect.
 pub(super) fn lose_nothing(history: &History) -> Result<(), String> {
     let mut elements: BTreeMap<&Bytes, Element> = BTreeMap::new();
     for operation in &history.operations {
@@ -85,7 +85,7 @@ fn note_added<'a>(operation: &'a Operation, elements: &mut BTreeMap<&'a Bytes, E
     }
 }
 
-/// An element may be gone from when somebody asked for that, unless he was done before it was added.
+/// A removal may take effect as soon as it is sent, unless it returned before the insert was sent.
 fn note_taken(operation: &Operation, elements: &mut BTreeMap<&Bytes, Element>) {
     let taken: Vec<Keys> = match &operation.request {
         Request::Delete(keys) => vec![keys.clone()],

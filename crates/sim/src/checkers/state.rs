@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::history::{Change, History, Keys, Pair};
 
-/// Pairs at one revision, moved forward in order.
+/// The store's contents at one revision.
 pub(super) struct State<'a> {
     history: &'a History,
     revision: i64,
@@ -24,7 +24,7 @@ impl<'a> State<'a> {
         }
     }
 
-    /// Goes to a later revision; an earlier one starts over.
+    /// Seeking backwards replays from the start.
     pub(super) fn go_to(&mut self, revision: i64) {
         if revision < self.revision {
             *self = Self::new(self.history);

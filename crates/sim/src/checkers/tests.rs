@@ -1,4 +1,4 @@
-//! Each checker is shown a history that breaks its rule, and one that does not.
+//! Runs each checker on valid and invalid histories.
 
 use std::time::Duration;
 
@@ -60,7 +60,7 @@ fn succeeded(revision: i64) -> Reply {
     }
 }
 
-/// Lease 7 is granted for ten seconds; the answer comes at second 10.
+/// Grants lease 7 for ten seconds. The response arrives at second 10.
 fn granted() -> Operation {
     let (lease, ttl_seconds) = (7, 10);
     let reply = Reply::Done {
@@ -71,13 +71,13 @@ fn granted() -> Operation {
     operation(9, 10, Request::Grant { lease, ttl_seconds }, reply)
 }
 
-/// Somebody who keeps lease 7 alive is told that it is not there.
+/// A keep-alive for lease 7 that reports the lease as missing.
 fn denied(from: u64, to: u64) -> Operation {
     let reply = Reply::KeptAlive { ttl_seconds: 0 };
     operation(from, to, Request::KeepAlive { lease: 7 }, reply)
 }
 
-/// A pair that hangs on lease 7.
+/// A pair attached to lease 7.
 fn leased(key: &'static str, revision: i64) -> Pair {
     Pair {
         lease: 7,
@@ -85,7 +85,6 @@ fn leased(key: &'static str, revision: i64) -> Pair {
     }
 }
 
-/// A read of everything that is there.
 fn read(from: u64, to: u64, revision: i64, pairs: Vec<Pair>) -> Operation {
     let request = Request::Range {
         keys: Keys::all(),
@@ -101,7 +100,6 @@ fn read(from: u64, to: u64, revision: i64, pairs: Vec<Pair>) -> Operation {
     operation(from, to, request, reply)
 }
 
-/// A put under a condition, of one key each.
 fn txn(condition: &'static str, holds: Holds, key: &'static str, value: &'static str) -> Request {
     Request::Txn(Txn {
         conditions: vec![Condition {
@@ -116,7 +114,7 @@ fn txn(condition: &'static str, holds: Holds, key: &'static str, value: &'static
     })
 }
 
-/// Two puts, a read after each, a watcher of all: nothing is wrong with it.
+/// Two puts, each followed by a read, and a watcher on all keys.
 fn sound() -> History {
     let first = pair("a", "1", 2, 2, 1);
     let second = pair("a", "2", 2, 3, 2);
@@ -146,23 +144,22 @@ fn publish(history: &mut History, revision: i64, seconds: u64, changes: Vec<Chan
     history.published.insert(revision, (at(seconds), changes));
 }
 
-/// The properties that are found broken.
 fn found(history: &History) -> Vec<&'static str> {
     check(history).iter().map(|it| it.property).collect()
 }
 
-/// Breaks the sound history, and expects that this property is found broken.
+/// Modifies the valid history and asserts that `property` is reported.
 fn broken(break_it: impl FnOnce(&mut History), property: &str) {
     let mut history = sound();
     break_it(&mut history);
     let found = found(&history);
     assert!(
         found.contains(&property),
-        "{property} was not found, but {found:?}"
+        "expected a violation of {property}, got {found:?}"
     );
 }
 
-/// Nobody asked for this change.
+/// Publishes a change that no client requested.
 fn invented(change: Change, property: &str) {
     broken(|h| publish(h, 4, 9, vec![change]), property);
 }
@@ -176,25 +173,25 @@ fn a_sound_history_passes() {
 fn a_lost_write_is_found() {
     broken(
         |h| drop(h.published.remove(&3)),
-        "nothing acknowledged lost",
+        "no acknowledged write is lost",
     );
 }
 
 #[test]
 fn an_invented_write_is_found() {
     let change = Change::Put(pair("b", "nobody", 4, 4, 1));
-    invented(change, "nothing invented");
+    invented(change, "no phantom writes");
 }
 
 #[test]
 fn a_write_that_happened_twice_is_found() {
     let change = Change::Put(pair("a", "1", 2, 4, 3));
-    invented(change, "nothing invented");
+    invented(change, "no phantom writes");
 }
 
 #[test]
 fn a_deletion_that_nobody_asked_for_is_found() {
-    invented(Change::Delete("a".into()), "lease never early");
+    invented(Change::Delete("a".into()), "leases never expire early");
 }
 
 #[test]
@@ -206,10 +203,9 @@ fn a_gap_in_revisions_is_found() {
 fn a_read_of_something_else_is_found() {
     let (older, newer) = (pair("a", "1", 2, 2, 1), pair("a", "2", 2, 3, 2));
     let wrong = |read: Operation, property| broken(|h| h.operations.push(read), property);
-    // Of the past, of the future, of no time.
     wrong(read(9, 10, 2, vec![older.clone()]), "linearizable");
     wrong(read(3, 4, 3, vec![newer]), "linearizable");
-    wrong(read(9, 10, 3, vec![older]), "reads are of their revision");
+    wrong(read(9, 10, 3, vec![older]), "reads match their revision");
 }
 
 #[test]
@@ -228,7 +224,7 @@ fn a_watcher_left_behind_is_found() {
 fn an_end_without_a_compaction_is_found() {
     broken(
         |h| h.watchers[0].messages.push(WatchMessage::Compacted(3)),
-        "watches end by compactions only",
+        "only compaction cancels watches",
     );
 }
 
@@ -239,7 +235,7 @@ fn a_lease_that_is_denied_while_it_lives_is_found() {
         history.operations.extend([granted(), denied(asked, asked)]);
         found(&history)
     };
-    assert_eq!(denied_at(18), ["lease never denied"]);
+    assert_eq!(denied_at(18), ["live leases are always found"]);
     assert_eq!(denied_at(20), Vec::<&str>::new());
 }
 
@@ -251,13 +247,13 @@ fn a_condition_judged_wrongly_is_found() {
             publish(h, 4, 9, vec![Change::Put(pair("a", "3", 2, 4, 3))]);
             h.operations.push(operation(9, 10, request, succeeded(4)));
         },
-        "conditions were judged rightly",
+        "transaction conditions are correct",
     );
 }
 
 #[test]
 fn a_watcher_that_misses_repeats_or_swaps_is_found() {
-    let property = "watch ordered, unique, without gap, atomic";
+    let property = "watch events are ordered, unique, complete, atomic";
     broken(|h| drop(h.watchers[0].messages.remove(0)), property);
     broken(
         |h| {
@@ -279,7 +275,7 @@ fn a_revision_in_parts_is_found() {
                 .messages
                 .push(WatchMessage::Events(vec![(3, other)]));
         },
-        "watch ordered, unique, without gap, atomic",
+        "watch events are ordered, unique, complete, atomic",
     );
 }
 
@@ -287,7 +283,7 @@ fn a_revision_in_parts_is_found() {
 fn a_bookmark_that_promises_too_much_is_found() {
     broken(
         |h| h.watchers[0].messages.insert(1, WatchMessage::Progress(3)),
-        "watch bookmarks are true",
+        "progress notifications are correct",
     );
 }
 
@@ -307,7 +303,7 @@ fn a_lease_that_ends_early_is_found() {
         found(&history)
     };
     assert_eq!(deleted_at(19), Vec::<&str>::new());
-    assert_eq!(deleted_at(18)[0], "lease never early");
+    assert_eq!(deleted_at(18)[0], "leases never expire early");
 }
 
 #[test]
@@ -323,21 +319,20 @@ fn what_a_lease_leaves_behind_is_found() {
         }
         let revoke = operation(30, 31, Request::Revoke { lease: 7 }, done(5));
         history.operations.push(revoke);
-        found(&history).contains(&"lease takes what hangs on it")
+        found(&history).contains(&"keys are deleted with their lease")
     };
     let gone = |key: &'static str| Change::Delete(key.into());
     assert!(!run([vec![gone("k"), gone("l")], vec![]]));
-    assert!(run([vec![gone("k")], vec![]]), "one stays");
-    assert!(run([vec![gone("k")], vec![gone("l")]]), "one goes later");
-    assert!(run([vec![], vec![]]), "both stay");
+    assert!(run([vec![gone("k")], vec![]]), "one key remains");
+    assert!(run([vec![gone("k")], vec![gone("l")]]), "one key is deleted late");
+    assert!(run([vec![], vec![]]), "both keys remain");
     let comes_back = [
         vec![gone("k"), gone("l")],
         vec![Change::Put(leased("l", 6))],
     ];
-    assert!(run(comes_back), "one is attached after the end");
+    assert!(run(comes_back), "a key is attached after the revoke");
 }
 
-/// Two writes of one key by transactions; the property by which the second is found wrong, if it is.
 fn after(
     first: (&'static str, &'static str),
     second: (&'static str, &'static str),
@@ -368,7 +363,7 @@ fn what_a_kind_of_use_never_does_is_found() {
     );
     assert_eq!(
         after(("a00", "1.1|x"), ("a00", "1.2|x,y,z")),
-        wrong("lists grow at their end")
+        wrong("lists are append-only")
     );
     assert_eq!(
         after(("m/lock", "1.1|held"), ("m/fenced", "1.2|4")),
@@ -376,7 +371,7 @@ fn what_a_kind_of_use_never_does_is_found() {
     );
     assert_eq!(
         after(("m/lock", "1.1|held"), ("m/fenced", "1.2|3")),
-        wrong("lock has its revision as a fence")
+        wrong("lock fencing tokens are valid")
     );
     assert_eq!(
         after(("e/1.1", "1.2|"), ("speech", "1.3|e/1.1")),
@@ -384,7 +379,7 @@ fn what_a_kind_of_use_never_does_is_found() {
     );
     assert_eq!(
         after(("e/1.1", "1.2|"), ("speech", "1.3|e/1.9")),
-        wrong("election: the first speaks")
+        wrong("the oldest candidate leads")
     );
 }
 
@@ -398,7 +393,7 @@ fn an_element_that_a_read_misses_is_found() {
             publish(h, 4, 10, vec![Change::Put(pair("s/1", "1.1", 4, 4, 1))]);
             h.operations.extend([added, missed]);
         },
-        "sets lose nothing",
+        "sets lose no elements",
     );
 }
 
@@ -433,7 +428,7 @@ fn what_a_compaction_should_have_kept_is_found() {
         revision: 2,
         pairs,
     };
-    let property = "compaction keeps what it must";
+    let property = "compaction retains later revisions";
     broken(|h| h.kept.push(kept(Vec::new(), 0)), property);
     broken(
         |h| h.kept.push(kept(vec![pair("a", "1", 2, 2, 1)], 2)),
@@ -451,7 +446,7 @@ fn an_event_that_tells_a_wrong_past_is_found() {
     assert_eq!(check(&history), []);
     broken(
         |h| h.watchers[0].messages.push(before(None)),
-        "watch tells what was before",
+        "watch prev_kv is correct",
     );
 }
 
@@ -459,7 +454,7 @@ fn an_event_that_tells_a_wrong_past_is_found() {
 fn a_filter_that_lets_something_through_is_found() {
     broken(
         |h| h.watchers[0].without = Without::Puts,
-        "watch ordered, unique, without gap, atomic",
+        "watch events are ordered, unique, complete, atomic",
     );
 }
 
@@ -467,7 +462,7 @@ fn a_filter_that_lets_something_through_is_found() {
 fn a_clock_that_was_put_ahead_takes_from_a_promise() {
     let mut history = sound();
     history.operations.extend([granted(), denied(11, 12)]);
-    assert_eq!(found(&history), ["lease never denied"]);
+    assert_eq!(found(&history), ["live leases are always found"]);
     history.clock_jumps.push((at(10), Duration::from_secs(8)));
     assert_eq!(found(&history), Vec::<&str>::new());
 }

@@ -1,11 +1,11 @@
-//! Watchers saw what was published, each change once, in order, and no revision in parts.
+//! Checks that watchers receive each published change once, in order, and in whole revisions.
 
 use std::collections::BTreeSet;
 
 use super::state::State;
 use crate::history::{Change, History, Outcome, Request, WatchMessage, Watched, Without};
 
-/// Ordered, unique, without a gap, atomic.
+/// Events are ordered, unique, complete, and atomic per revision.
 pub(super) fn complete(history: &History) -> Result<(), String> {
     history
         .watchers
@@ -20,7 +20,7 @@ fn complete_one(history: &History, watched: &Watched) -> Result<(), String> {
             WatchMessage::Events(events) => events,
             WatchMessage::Progress(_) | WatchMessage::Before(_) => continue,
             WatchMessage::Compacted(revision) => {
-                // What was compacted under a watcher is gone for it; it goes on from there.
+                // The watcher skips the compacted revisions and resumes after them.
                 next = next.max(*revision);
                 continue;
             }
@@ -40,7 +40,7 @@ fn complete_one(history: &History, watched: &Watched) -> Result<(), String> {
     Ok(())
 }
 
-/// A bookmark promises that nothing up to it is still to come.
+/// A progress notification follows all events up to its revision.
 pub(super) fn bookmarks(history: &History) -> Result<(), String> {
     for watched in &history.watchers {
         let mut next = watched.start_revision;
@@ -54,7 +54,7 @@ pub(super) fn bookmarks(history: &History) -> Result<(), String> {
                 WatchMessage::Progress(revision) => {
                     let missing = due(history, watched, next, *revision);
                     if !missing.is_empty() {
-                        return Err(format!("bookmark {revision} came before {missing:?}"));
+                        return Err(format!("progress notification {revision} arrived before {missing:?}"));
                     }
                     next = next.max(revision + 1);
                 }
@@ -64,7 +64,7 @@ pub(super) fn bookmarks(history: &History) -> Result<(), String> {
     Ok(())
 }
 
-/// When all has come to rest, every watcher has been shown everything.
+/// By the end of the run, every watcher has received all its events.
 pub(super) fn caught_up(history: &History) -> Result<(), String> {
     let Some(newest) = history.rested_at else {
         return Ok(());
@@ -95,7 +95,7 @@ pub(super) fn caught_up(history: &History) -> Result<(), String> {
     Ok(())
 }
 
-/// History ends for a watcher only where somebody compacted.
+/// A watcher is only canceled with a compaction revision that a client requested.
 pub(super) fn ended_by_compactions(history: &History) -> Result<(), String> {
     let compacted: BTreeSet<i64> = history
         .operations
@@ -114,13 +114,13 @@ pub(super) fn ended_by_compactions(history: &History) -> Result<(), String> {
         if let WatchMessage::Compacted(revision) = message
             && !compacted.contains(revision)
         {
-            return Err(format!("nobody compacted at {revision}"));
+            return Err(format!("no client requested a compaction at {revision}"));
         }
     }
     Ok(())
 }
 
-/// What an event says of the pair before it was so; of compacted revisions it may say nothing.
+/// An event's `prev_kv` matches the preceding revision. It may be absent if that revision is compacted.
 pub(super) fn before(history: &History) -> Result<(), String> {
     let compacted = history.operations.iter();
     let compacted = compacted.filter_map(|operation| match operation.request {
@@ -134,12 +134,12 @@ pub(super) fn before(history: &History) -> Result<(), String> {
             let WatchMessage::Before(events) = message else {
                 continue;
             };
-            for (revision, key, told) in events {
+            for (revision, key, actual) in events {
                 state.go_to(revision - 1);
-                let there = state.get(key);
-                if told.as_ref() != there && (told.is_some() || *revision > compacted) {
+                let expected = state.get(key);
+                if actual.as_ref() != expected && (actual.is_some() || *revision > compacted) {
                     return Err(format!(
-                        "before {revision} there was {there:?} under {key:?}, told was {told:?}"
+                        "revision {revision}, key {key:?}: expected prev_kv {expected:?}, got {actual:?}"
                     ));
                 }
             }
@@ -148,7 +148,7 @@ pub(super) fn before(history: &History) -> Result<(), String> {
     Ok(())
 }
 
-/// What the watcher is owed in an interval of revisions.
+/// Returns the events the watcher must receive for revisions `from..=to`.
 fn due(history: &History, watched: &Watched, from: i64, to: i64) -> Vec<(i64, Change)> {
     if from > to {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! The bytes of files: what the process sees and what a crash is sure to leave.
+//! File contents, both as the process sees them and as they are guaranteed to survive a crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,24 +7,23 @@ use kvorum_storage::vfs::SECTOR_BYTES;
 use super::FaultCounts;
 use crate::random::Random;
 
-/// All files, named or not.
+/// All files, including unlinked ones.
 #[derive(Clone, Default)]
 pub(super) struct Content {
     inodes: BTreeMap<u64, Inode>,
     next: u64,
 }
 
-/// One file.
 #[derive(Clone, Default)]
 pub(super) struct Inode {
-    /// What the running process reads.
+    /// Contents in the page cache.
     pub(super) current: Vec<u8>,
-    /// What is on the platter for sure.
+    /// Contents guaranteed to be on disk.
     durable: Vec<u8>,
     /// Sectors in which `current` may differ from `durable`.
     dirty: BTreeSet<usize>,
-    /// Sectors that a failed sync has left behind: the page cache takes them for clean, so no later
-    /// sync covers them until they are written again. Whether they are on the platter, nobody knows.
+    /// Sectors whose sync failed. The page cache treats them as clean, so later syncs skip them until they
+    /// are rewritten. They may or may not be on disk.
     forgotten: BTreeSet<usize>,
     reserved_bytes: u64,
     /// How many handles the running process has.
@@ -40,7 +39,6 @@ impl Content {
         self.next
     }
 
-    /// How many files take memory.
     #[cfg(test)]
     pub(super) fn files(&self) -> usize {
         self.inodes.len()
@@ -58,7 +56,7 @@ impl Content {
             .expect("a named or open file has content")
     }
 
-    /// The process has ended.
+    /// Drops all handles and locks, as when the process exits.
     pub(super) fn close_all(&mut self) {
         for inode in self.inodes.values_mut() {
             inode.locked_by = None;
@@ -66,10 +64,10 @@ impl Content {
         }
     }
 
-    /// Frees files that nobody has open, except those with a name.
-    pub(super) fn free(&mut self, named: &BTreeSet<u64>) {
+    /// Frees files that are neither open nor in `named`.
+    pub(super) fn free(&mut self, snapshot_index: &BTreeSet<u64>) {
         self.inodes
-            .retain(|id, inode| inode.handles > 0 || named.contains(id));
+            .retain(|id, inode| inode.handles > 0 || snapshot_index.contains(id));
     }
 
     pub(super) fn flip_bit(&mut self, inode: u64, byte: usize, bit: u8) {
@@ -80,7 +78,7 @@ impl Content {
         }
     }
 
-    /// Draws what is left of each file; those without a name are gone.
+    /// Simulates a power loss. Files that are not in `alive` are dropped.
     pub(super) fn crash(&mut self, alive: &[u64], random: &mut Random, counts: &mut FaultCounts) {
         self.inodes.retain(|inode, _| alive.contains(inode));
         for inode in self.inodes.values_mut() {
@@ -90,7 +88,6 @@ impl Content {
 }
 
 impl Inode {
-    /// Bytes that this file takes on the disk.
     pub(super) fn taken_bytes(&self) -> u64 {
         self.reserved_bytes.max(self.current.len() as u64)
     }
@@ -126,12 +123,12 @@ impl Inode {
         self.dirty.clear();
     }
 
-    /// A sync failed: the kernel drops its knowledge of what was not written.
+    /// Like Linux, marks the dirty sectors clean although they were not written.
     pub(super) fn forget_dirty(&mut self) {
         self.forgotten.append(&mut self.dirty);
     }
 
-    /// Makes the bytes of a range durable, with as much length as they need.
+    /// Makes a byte range durable, extending the durable length if needed.
     pub(super) fn sync_range(&mut self, start: usize, end: usize) {
         if self.durable.len() < end {
             self.durable.resize(end, 0);
@@ -148,7 +145,7 @@ impl Inode {
         }
     }
 
-    /// Each unsynced sector is lost or kept; the length is one of the two or between them.
+    /// Keeps or loses each unsynced sector, and picks a length between the durable and the current one.
     fn crash(&mut self, random: &mut Random, counts: &mut FaultCounts) {
         let (low, high) = {
             let (durable, current) = (self.durable.len() as u64, self.current.len() as u64);
@@ -163,7 +160,7 @@ impl Inode {
         survivor.resize(length as usize, 0);
         let mut unsure = std::mem::take(&mut self.dirty);
         unsure.append(&mut self.forgotten);
-        // How many of four sectors are kept: a write may be lost, torn or kept as a whole.
+        // Includes 0 and 4, so that writes are also lost or kept entirely.
         let kept_of_four = random.below(5);
         let (mut kept, mut lost) = (0, 0);
         for sector in unsure {

@@ -1,14 +1,13 @@
-//! A disk that behaves as badly as a disk may.
+//! An in-memory disk with fault injection.
 //!
-//! It keeps two versions of everything: what the running process sees (`current`) and what a power
-//! loss is sure to leave (`durable`). Bytes, lengths and directory entries become durable exactly
-//! as [`kvorum_storage::vfs`] promises and not earlier. A failed sync leaves its bytes where no later
-//! sync covers them, as the Linux page cache does. At a crash each sector that was written but
-//! not synced is drawn to be lost or kept, each file's length is drawn between its durable
-//! and its current one, and of the names changed in a directory a prefix survives.
+//! It tracks what the process sees (`current`) and what is guaranteed to survive a power loss (`durable`).
+//! Bytes, lengths and directory entries become durable no earlier than [`kvorum_storage::vfs`] promises. As
+//! on Linux, bytes whose sync failed are not covered by later syncs until they are rewritten.
 //!
-//! Faults are planned from outside by the number of the disk call ([`Disk::calls`]): crash before
-//! or after the call, fail it, or run out of space. After a crash every call fails until
+//! A crash keeps or loses each unsynced 512-byte sector at random, leaves each file with a length between its
+//! durable and its current one, and keeps a prefix of each directory's unsynced changes.
+//!
+//! Faults are scheduled by call number ([`Disk::calls`]). After a crash, every call fails until
 //! [`Disk::restart`].
 
 mod content;
@@ -24,29 +23,29 @@ use crate::random::Random;
 use content::{Content, Inode};
 use names::Names;
 
-/// What happens at a planned disk call.
+/// A fault injected into one disk call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The power goes before the call does anything.
+    /// Power is lost before the call takes effect.
     CrashBefore,
-    /// The power goes when the call has been carried out but nobody has heard of it.
+    /// Power is lost after the call takes effect, but before it returns.
     CrashAfter,
-    /// The call fails with an input/output error; what it was to make durable is not.
+    /// The call fails with an I/O error and makes nothing durable.
     Fail,
     /// The call is refused because the disk is full.
     Full,
 }
 
-/// How many faults of each kind have really happened.
+/// Number of injected faults, by kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FaultCounts {
     /// Crashes at a disk call.
     pub crashes: u64,
-    /// Reads that failed with an input/output error, of bytes or of names.
+    /// File or directory reads that failed with an I/O error.
     pub failed_reads: u64,
-    /// Syncs that failed so.
+    /// Syncs that failed with an I/O error.
     pub failed_syncs: u64,
-    /// Every other call that failed so.
+    /// Other calls that failed with an I/O error.
     pub failed_writes: u64,
     /// Syncs that were acknowledged and made nothing durable.
     pub lies: u64,
@@ -56,9 +55,9 @@ pub struct FaultCounts {
     pub sectors_lost: u64,
     /// Sectors whose unsynced bytes survived a crash.
     pub sectors_kept: u64,
-    /// Files of which a crash kept some unsynced sectors and lost others.
+    /// Files in which a crash kept some unsynced sectors and lost others.
     pub files_torn: u64,
-    /// Changes of names lost in a crash.
+    /// Directory changes lost in a crash.
     pub names_lost: u64,
     /// Bits flipped at rest.
     pub bits_flipped: u64,
@@ -81,16 +80,16 @@ struct State {
     crashed: bool,
     /// Syncs are acknowledged and do nothing.
     lies: bool,
-    /// Grows at each restart, so that handles of a dead process stay dead.
+    /// Incremented at each restart to invalidate the old process's handles.
     boot: u64,
     next_handle: u64,
     counts: FaultCounts,
-    /// `None` while nobody wants to know.
+    /// `None` while tracing is off.
     trace: Option<Vec<String>>,
 }
 
 impl Disk {
-    /// An empty disk of unlimited size whose luck in crashes comes from the seed.
+    /// Creates an empty disk of unlimited size. `random` decides what survives a crash.
     #[must_use]
     pub fn new(random: Random) -> Self {
         let state = State {
@@ -112,7 +111,7 @@ impl Disk {
         }
     }
 
-    /// A disk of its own that holds the same; open files stay with the original.
+    /// Returns an independent disk with the same contents and no open files.
     #[must_use]
     pub fn copy(&self) -> Self {
         let mut state = self.lock().clone();
@@ -129,12 +128,12 @@ impl Disk {
         self.lock().calls
     }
 
-    /// Lets the call with this number (the first has 0) meet a fault.
+    /// Injects `fault` into the call with this zero-based number.
     pub fn plan(&self, call: u64, fault: Fault) {
         self.lock().plan.push((call, fault));
     }
 
-    /// Forgets every planned fault that has not happened.
+    /// Cancels all pending faults.
     pub fn forget_plan(&self) {
         self.lock().plan.clear();
     }
@@ -149,25 +148,25 @@ impl Disk {
         self.lock().lies = true;
     }
 
-    /// Whether it does that.
+    /// Whether syncs succeed without making anything durable.
     #[must_use]
     pub fn lies(&self) -> bool {
         self.lock().lies
     }
 
-    /// Bytes taken by files at present.
+    /// Bytes currently allocated to files.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
         self.lock().used_bytes()
     }
 
-    /// Whether the power has gone and [`Self::restart`] has not been called.
+    /// Whether the disk has lost power and has not been restarted.
     #[must_use]
     pub fn is_crashed(&self) -> bool {
         self.lock().crashed
     }
 
-    /// Takes the power away now.
+    /// Simulates a power loss.
     pub fn crash(&self) {
         self.lock().crash();
     }
@@ -179,7 +178,7 @@ impl Disk {
         state.content.close_all();
     }
 
-    /// Brings the power back: what survived is there, locks are gone.
+    /// Restores power and releases all handles and locks.
     pub fn restart(&self) {
         let mut state = self.lock();
         state.crashed = false;
@@ -187,7 +186,7 @@ impl Disk {
         state.content.close_all();
     }
 
-    /// What has really happened so far.
+    /// Returns the number of faults injected so far.
     #[must_use]
     pub fn counts(&self) -> FaultCounts {
         self.lock().counts
@@ -210,7 +209,7 @@ impl Disk {
     ///
     /// # Panics
     ///
-    /// When there is no such file or byte: a plan that misses proves nothing.
+    /// If the file or byte does not exist.
     pub fn flip_bit(&self, path: &Path, byte: u64, bit: u8) {
         let mut state = self.lock();
         let inode = state.names.file(path).expect("the file to damage exists");
@@ -218,8 +217,7 @@ impl Disk {
         state.counts.bits_flipped += 1;
     }
 
-    /// Hands out the lines written about each call since the last time, and has them written from
-    /// now on.
+    /// Enables tracing, and returns one line per disk call since the trace was last taken.
     #[must_use]
     pub fn take_trace(&self) -> Vec<String> {
         self.lock().trace.replace(Vec::new()).unwrap_or_default()
@@ -228,7 +226,7 @@ impl Disk {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state
             .lock()
-            .expect("no holder of the simulated disk panics")
+            .expect("disk mutex is not poisoned")
     }
 }
 
@@ -237,15 +235,15 @@ fn power_is_gone() -> io::Error {
 }
 
 impl State {
-    /// Counts a call and carries out what is planned for it: `Ok(true)` asks for a crash after it.
-    fn begin(&mut self, what: &str, path: &Path) -> io::Result<bool> {
+    /// Counts a call and injects its fault, if any. `Ok(true)` means crash after the call.
+    fn begin(&mut self, operation: &str, path: &Path) -> io::Result<bool> {
         if self.crashed {
             return Err(power_is_gone());
         }
         let number = self.calls;
         self.calls += 1;
         if let Some(trace) = &mut self.trace {
-            trace.push(format!("{number} {what} {}", path.display()));
+            trace.push(format!("{number} {operation} {}", path.display()));
         }
         let Some(position) = self.plan.iter().position(|(call, _)| *call == number) else {
             return Ok(false);
@@ -257,7 +255,7 @@ impl State {
             }
             Fault::CrashAfter => Ok(true),
             Fault::Fail => {
-                *match what {
+                *match operation {
                     "read" | "list" | "exists" | "length" | "open" => &mut self.counts.failed_reads,
                     "sync" | "sync range" | "sync directory" => &mut self.counts.failed_syncs,
                     _ => &mut self.counts.failed_writes,
@@ -283,7 +281,7 @@ impl State {
             .crash(&alive, &mut self.random, &mut self.counts);
     }
 
-    /// Files without a name take nothing: whoever has them open writes little.
+    /// Ignores unlinked files, which see few writes.
     fn used_bytes(&self) -> u64 {
         self.names
             .files()
@@ -291,7 +289,7 @@ impl State {
             .sum()
     }
 
-    /// Whether a sync that comes now is a lie; counts it.
+    /// Also counts the sync if it is ignored.
     fn is_lie(&mut self) -> bool {
         self.counts.lies += u64::from(self.lies);
         self.lies
@@ -312,18 +310,18 @@ impl State {
 impl Disk {
     fn call<T>(
         &self,
-        what: &str,
+        operation: &str,
         path: &Path,
-        act: impl FnOnce(&mut State) -> io::Result<T>,
+        action: impl FnOnce(&mut State) -> io::Result<T>,
     ) -> io::Result<T> {
         let mut state = self.lock();
-        let crash_after = state.begin(what, path)?;
-        let result = act(&mut state);
+        let crash_after = state.begin(operation, path)?;
+        let result = action(&mut state);
         if !crash_after {
             return result;
         }
         state.crash();
-        // A file that was opened just now is closed again, which takes the lock.
+        // Dropping a newly opened file takes the lock, so release it first.
         drop(state);
         drop(result);
         Err(power_is_gone())
@@ -406,18 +404,18 @@ pub struct DiskFile {
 impl DiskFile {
     fn call<T>(
         &self,
-        what: &str,
-        act: impl FnOnce(&mut State, &Self) -> io::Result<T>,
+        operation: &str,
+        action: impl FnOnce(&mut State, &Self) -> io::Result<T>,
     ) -> io::Result<T> {
-        self.disk.call(what, &self.path, |state| {
+        self.disk.call(operation, &self.path, |state| {
             if state.boot != self.boot {
                 return Err(io::Error::other("this handle belongs to a dead process"));
             }
-            act(state, self)
+            action(state, self)
         })
     }
 
-    /// After a failed sync no later one covers the same bytes.
+    /// If the sync failed, excludes its bytes from later syncs.
     fn after_sync(&self, synced: io::Result<()>) -> io::Result<()> {
         if synced.is_err() {
             let mut state = self.disk.lock();
@@ -428,7 +426,6 @@ impl DiskFile {
         synced
     }
 
-    /// Space for a write that may make the file longer.
     fn take_space(state: &mut State, inode: u64, end: u64) -> io::Result<()> {
         let taken = state.content.inode(inode).taken_bytes();
         state.take_space(end.saturating_sub(taken))
@@ -464,8 +461,7 @@ impl VfsFile for DiskFile {
     }
 
     fn write_through(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        // Two calls to the disk: the bytes reach the cache, then the platter. A fault between them
-        // leaves the bytes at risk, which is what a torn group write is.
+        // Write and sync are separate calls, so that a fault between them can tear a group commit.
         self.write_at(offset, bytes)?;
         let synced = self.call("sync range", |state, file| {
             let end = offset as usize + bytes.len();

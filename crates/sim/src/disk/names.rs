@@ -1,4 +1,4 @@
-//! Directory entries: a name is durable only when its directory was synced.
+//! Directory entries. An entry is durable only once its directory is synced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -7,28 +7,25 @@ use std::path::{Path, PathBuf};
 use super::FaultCounts;
 use crate::random::Random;
 
-/// What a name stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Node {
     File(u64),
     Directory,
 }
 
-/// One change of the names in a directory.
 #[derive(Clone, Debug)]
 enum Change {
     Set(PathBuf, Node),
     Remove(PathBuf),
-    /// Both names change together, whatever the crash; they lie in the same directory.
+    /// Atomic across a crash. Both paths are in the same directory.
     Rename(PathBuf, PathBuf, Node),
 }
 
-/// The tree of names.
 #[derive(Clone, Default)]
 pub(super) struct Names {
     current: BTreeMap<PathBuf, Node>,
     durable: BTreeMap<PathBuf, Node>,
-    /// Changes that no sync has covered, per directory and in order.
+    /// Unsynced changes of each directory, in order.
     pending: BTreeMap<PathBuf, Vec<Change>>,
 }
 
@@ -94,7 +91,7 @@ impl Names {
         Ok(())
     }
 
-    /// Renames a file or a directory with all that is in it.
+    /// Renames a file, or a directory with its contents.
     pub(super) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         let node = *self.current.get(from).ok_or(io::ErrorKind::NotFound)?;
         self.must_be_directory(parent(to))?;
@@ -115,13 +112,13 @@ impl Names {
 
     /// Files that have a name, or may have one after a crash.
     pub(super) fn inodes(&self) -> BTreeSet<u64> {
-        let named = self.current.values().chain(self.durable.values());
+        let snapshot_index = self.current.values().chain(self.durable.values());
         let pending = self.pending.values().flatten();
         let pending = pending.filter_map(|change| match change {
             Change::Set(_, node) | Change::Rename(_, _, node) => Some(node),
             Change::Remove(_) => None,
         });
-        let nodes = named.chain(pending);
+        let nodes = snapshot_index.chain(pending);
         let inodes = nodes.filter_map(|node| match node {
             Node::File(inode) => Some(*inode),
             Node::Directory => None,
@@ -129,7 +126,7 @@ impl Names {
         inodes.collect()
     }
 
-    /// Of each directory's unsynced changes a prefix survives.
+    /// Keeps a random prefix of each directory's unsynced changes.
     pub(super) fn crash(&mut self, random: &mut Random, counts: &mut FaultCounts) {
         for (_, changes) in std::mem::take(&mut self.pending) {
             let kept = random.between(0, changes.len() as u64) as usize;
@@ -142,10 +139,10 @@ impl Names {
         self.current.clone_from(&self.durable);
     }
 
-    /// A name below a directory that was lost is lost too.
+    /// Removes entries whose parent directory was lost.
     fn drop_orphans(&mut self) {
         let mut reachable = BTreeSet::new();
-        // Parents sort before what lies in them.
+        // Parents sort before their children.
         for path in self.durable.keys() {
             if is_root(parent(path)) || reachable.contains(parent(path)) {
                 reachable.insert(path.clone());

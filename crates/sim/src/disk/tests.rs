@@ -18,7 +18,7 @@ fn read_all(file: &DiskFile) -> Vec<u8> {
     bytes
 }
 
-/// What the file `/f` holds after a crash that comes right after `act`, over many seeds.
+/// Returns, for each of many seeds, the contents of `/f` after `act` and a crash.
 fn survivors(act: impl Fn(&Disk, &mut DiskFile)) -> Vec<Option<Vec<u8>>> {
     (0..200)
         .map(|seed| {
@@ -117,7 +117,7 @@ fn a_planned_crash_stops_every_later_call() {
         assert!(disk.is_crashed());
         assert!(disk.list(Path::new("/")).is_err());
         disk.restart();
-        assert!(file.length().is_err(), "a handle of a dead process");
+        assert!(file.length().is_err(), "handles must not survive a restart");
         assert!(disk.list(Path::new("/")).is_ok());
         assert_eq!(disk.counts().crashes, 1);
     }
@@ -202,12 +202,12 @@ fn removed_files_are_freed_once_nobody_can_see_them() {
     file.write_at(0, b"abc").unwrap();
     disk.sync_directory(root).unwrap();
     disk.remove(Path::new("/f")).unwrap();
-    assert_eq!(held(), 1, "a crash may bring it back");
+    assert_eq!(held(), 1, "a crash may undo the unsynced removal");
     disk.sync_directory(root).unwrap();
     assert_eq!(read_all(&file), b"abc");
     drop(file);
     drop(disk.open(Path::new("/g"), NEW).unwrap());
     disk.rename(Path::new("/g"), Path::new("/h")).unwrap();
     disk.sync_directory(root).unwrap();
-    assert_eq!(held(), 1, "what is left is the renamed file");
+    assert_eq!(held(), 1, "only the renamed file remains");
 }

@@ -1,16 +1,15 @@
-//! Lists under one key, longer by one element with each write.
+//! Appends elements to lists, each stored under one key.
 
 use super::{Pen, Workload, numbered, put_if, read, said};
 use crate::history::{Holds, Keys, Operation, Outcome, Pair, Reply, Request};
 use crate::random::Random;
 
 const LISTS: u64 = 2;
-/// A list of so many elements begins anew.
+/// A list restarts when it reaches this length.
 const ELEMENTS_MAX: usize = 40;
 /// First letter of the keys.
 pub(crate) const KEYS: char = 'a';
 
-/// What one client has read.
 #[derive(Default)]
 pub(super) struct Appends {
     which: u64,
@@ -18,18 +17,18 @@ pub(super) struct Appends {
 }
 
 impl Workload for Appends {
-    fn next(&mut self, pen: &mut Pen, random: &mut Random) -> Request {
+    fn next(&mut self, values: &mut Pen, random: &mut Random) -> Request {
         let Some((modified, list)) = self.read.take() else {
             self.which = random.below(LISTS);
             return read(Keys::one(numbered(KEYS, self.which)));
         };
-        let element = pen.name();
+        let element = values.name();
         let longer = match list.split(',').count() {
             _ if list.is_empty() => element,
             ELEMENTS_MAX.. => element,
             _ => format!("{list},{element}"),
         };
-        let value = pen.saying(&longer);
+        let value = values.saying(&longer);
         put_if(
             numbered(KEYS, self.which),
             Holds::Modified(modified),

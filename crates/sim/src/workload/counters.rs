@@ -1,4 +1,4 @@
-//! Numbers that clients raise by one, each if it is still what it read.
+//! Increments counters with compare-and-swap.
 
 use super::{Pen, Workload, numbered, put_if, read, said};
 use crate::history::{Holds, Keys, Operation, Outcome, Pair, Reply, Request};
@@ -8,19 +8,18 @@ const COUNTERS: u64 = 3;
 /// First letter of the keys.
 pub(crate) const KEYS: char = 'c';
 
-/// What one client has read.
 #[derive(Default)]
 pub(super) struct Counters {
-    /// A counter and its newest write; `None` of one that was not there.
+    /// Counter number, mod revision and value.
     read: Option<(u64, i64, u64)>,
     which: u64,
 }
 
 impl Workload for Counters {
-    fn next(&mut self, pen: &mut Pen, random: &mut Random) -> Request {
+    fn next(&mut self, values: &mut Pen, random: &mut Random) -> Request {
         match self.read.take() {
             Some((which, modified, number)) => {
-                let raised = pen.saying(&(number + 1).to_string());
+                let raised = values.saying(&(number + 1).to_string());
                 put_if(numbered(KEYS, which), Holds::Modified(modified), raised, 0)
             }
             None => {
@@ -36,7 +35,7 @@ impl Workload for Counters {
                 let (modified, number) = pairs.first().map_or((0, 0), number_in);
                 self.read = Some((self.which, modified, number));
             }
-            // Somebody else was faster: what was found is as good as a read.
+            // Another client won. Retry with the value that the failed transaction read.
             Outcome::Replied(Reply::Txn {
                 succeeded: false,
                 found,
@@ -56,7 +55,6 @@ fn number_in(pair: &Pair) -> (i64, u64) {
     (pair.mod_revision, number(&pair.value))
 }
 
-/// The number in a counter's value.
 pub(crate) fn number(value: &[u8]) -> u64 {
     said(value).parse().unwrap_or_default()
 }

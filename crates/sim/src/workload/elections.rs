@@ -1,4 +1,4 @@
-//! Candidates with a key each on a lease: who came first leads and speaks, as long as its key is there.
+//! Leader election: each candidate creates a leased key, and the owner of the oldest key leads.
 
 use bytes::Bytes;
 
@@ -6,39 +6,38 @@ use super::{Pen, Workload, delete_if, prefix, put_if, read};
 use crate::history::{Condition, Holds, Operation, Outcome, Reply, Request, Txn, Write};
 use crate::random::Random;
 
-/// First letters of the candidates' keys.
+/// Prefix of the candidates' keys.
 pub(crate) const CANDIDATES: &str = "e/";
-/// The key under which the leader speaks; what it says is its own key.
+/// The leader writes the name of its candidate key here.
 pub(crate) const SPEECH: &str = "speech";
 const TTL_SECONDS_MAX: u64 = 5;
 
-/// Where one candidate stands.
 #[derive(Debug, Default)]
 pub(super) struct Elections {
     lease: i64,
-    /// Its key with the revision that created it.
+    /// This candidate's key and its create revision.
     candidate: Option<(Bytes, i64)>,
     leads: bool,
 }
 
 impl Workload for Elections {
-    fn next(&mut self, pen: &mut Pen, random: &mut Random) -> Request {
+    fn next(&mut self, values: &mut Pen, random: &mut Random) -> Request {
         if self.lease == 0 {
-            return pen.grant(random, TTL_SECONDS_MAX);
+            return values.grant(random, TTL_SECONDS_MAX);
         }
         if random.chance(1, 4) {
             return Request::KeepAlive { lease: self.lease };
         }
         let Some((key, created)) = self.candidate.clone() else {
-            let key = format!("{CANDIDATES}{}", pen.name());
-            return put_if(key.into(), Holds::Created(0), pen.saying(""), self.lease);
+            let key = format!("{CANDIDATES}{}", values.name());
+            return put_if(key.into(), Holds::Created(0), values.saying(""), self.lease);
         };
         let holds = Holds::Created(created);
         match random.below(8) {
             _ if !self.leads => read(prefix(CANDIDATES)),
             0 => delete_if(key, holds),
             _ => {
-                let value = pen.saying(&String::from_utf8_lossy(&key));
+                let value = values.saying(&String::from_utf8_lossy(&key));
                 let speech = Write::Put {
                     key: SPEECH.into(),
                     value,

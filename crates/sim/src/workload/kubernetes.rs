@@ -1,5 +1,5 @@
-//! What an API server does: objects are created, updated and deleted by the revision that was read, listed page by page
-//! at one revision, and history is given up all the time.
+//! Imitates the Kubernetes API server: writes conditional on the mod revision, paginated lists at a fixed
+//! revision, and frequent compaction.
 
 use std::collections::BTreeMap;
 
@@ -11,25 +11,22 @@ use crate::random::Random;
 
 const OBJECTS: u64 = 24;
 const OBJECT_KEYS: &str = "registry/pods/";
-/// Pairs on a page.
 const PAGE: i64 = 5;
-/// One request in so many compacts.
 const COMPACTS_ONE_IN: u64 = 40;
-/// History younger than so many revisions stays.
+/// Number of recent revisions that a compaction retains.
 const HISTORY_REVISIONS: i64 = 30;
 
-/// What one client has seen.
 #[derive(Default)]
 pub(super) struct Kubernetes {
-    /// The newest write of each object.
+    /// Last known mod revision of each object.
     seen: BTreeMap<Bytes, i64>,
     revision: i64,
-    /// The list under way: its revision and where the next page begins.
+    /// Revision and next start key of the list in progress.
     list: Option<(i64, Bytes)>,
 }
 
 impl Workload for Kubernetes {
-    fn next(&mut self, pen: &mut Pen, random: &mut Random) -> Request {
+    fn next(&mut self, values: &mut Pen, random: &mut Random) -> Request {
         if random.chance(1, COMPACTS_ONE_IN) {
             let revision = (self.revision - HISTORY_REVISIONS).max(1);
             return Request::Compact { revision };
@@ -39,9 +36,9 @@ impl Workload for Kubernetes {
         }
         let key: Bytes = format!("{OBJECT_KEYS}{:02}", random.below(OBJECTS)).into();
         match self.seen.get(&key).copied().unwrap_or_default() {
-            0 => put_if(key, Holds::Modified(0), pen.value(random), 0),
+            0 => put_if(key, Holds::Modified(0), values.value(random), 0),
             seen if random.chance(1, 5) => delete_if(key, Holds::Modified(seen)),
-            seen => put_if(key, Holds::Modified(seen), pen.value(random), 0),
+            seen => put_if(key, Holds::Modified(seen), values.value(random), 0),
         }
     }
 
@@ -61,12 +58,12 @@ impl Workload for Kubernetes {
                     count,
                 },
             ) => {
-                let of = self.list.as_ref().map_or(*revision, |(of, _)| *of);
+                let list_revision = self.list.as_ref().map_or(*revision, |(list_revision, _)| *list_revision);
                 for pair in pairs {
                     self.seen.insert(pair.key.clone(), pair.mod_revision);
                 }
                 let next = pairs.last().filter(|_| *count > pairs.len() as i64);
-                self.list = next.map(|last| (of, [&last.key[..], &[0]].concat().into()));
+                self.list = next.map(|last| (list_revision, [&last.key[..], &[0]].concat().into()));
             }
             (
                 Request::Txn(txn),

@@ -1,31 +1,30 @@
-//! Keys that live as long as the lease they hang on, and leases that are kept alive, let go or forgotten.
+//! Attaches keys to leases, which are then renewed, revoked or left to expire.
 
 use super::{Pen, Workload, numbered, prefix, read};
 use crate::history::{Keys, Operation, Outcome, Request};
 use crate::random::Random;
 
 const KEYS: u64 = 6;
-/// Leases that a client keeps in mind.
+/// A client abandons its oldest lease when it has more than this.
 const LEASES_MAX: usize = 3;
 const TTL_SECONDS_MAX: u64 = 6;
 
-/// The leases of one client.
 #[derive(Default)]
 pub(super) struct Leases {
     own: Vec<i64>,
 }
 
 impl Workload for Leases {
-    fn next(&mut self, pen: &mut Pen, random: &mut Random) -> Request {
+    fn next(&mut self, values: &mut Pen, random: &mut Random) -> Request {
         if self.own.is_empty() {
-            return pen.grant(random, TTL_SECONDS_MAX);
+            return values.grant(random, TTL_SECONDS_MAX);
         }
         match random.below(100) {
-            0..16 => pen.grant(random, TTL_SECONDS_MAX),
-            // By and by each key changes its lease, or has none.
+            0..16 => values.grant(random, TTL_SECONDS_MAX),
+            // Keys move between leases and are sometimes detached.
             16..50 => Request::Put {
                 key: numbered('l', random.below(KEYS)),
-                value: pen.value(random),
+                value: values.value(random),
                 lease: match random.below(6) {
                     0 => 0,
                     _ => *random.pick(&self.own),

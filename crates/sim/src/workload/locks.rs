@@ -1,28 +1,26 @@
-//! A lock that is a key on a lease. Its creation revision is a fence: who writes under the lock writes only while the
-//! key that he has created is there.
+//! A lock implemented as a leased key. Its create revision is the fencing token that guards the holder's
+//! writes.
 
 use super::{Pen, Workload, delete_if, put_if, read};
 use crate::history::{Condition, Holds, Keys, Operation, Outcome, Reply, Request, Txn, Write};
 use crate::random::Random;
 
-/// The key that is the lock.
 pub(crate) const LOCK: &str = "m/lock";
-/// The key that is written under it; its value says the fence.
+/// The key protected by the lock. Its value is the writer's fencing token.
 pub(crate) const FENCED: &str = "m/fenced";
 const TTL_SECONDS_MAX: u64 = 5;
 
-/// Where one client stands.
 #[derive(Debug, Default)]
 pub(super) struct Locks {
     lease: i64,
-    /// The creation revision of the lock, while the client takes it for its own.
+    /// The lock's create revision, while this client believes it holds the lock.
     fence: Option<i64>,
 }
 
 impl Workload for Locks {
-    fn next(&mut self, pen: &mut Pen, random: &mut Random) -> Request {
+    fn next(&mut self, values: &mut Pen, random: &mut Random) -> Request {
         if self.lease == 0 {
-            return pen.grant(random, TTL_SECONDS_MAX);
+            return values.grant(random, TTL_SECONDS_MAX);
         }
         if random.chance(1, 4) {
             return Request::KeepAlive { lease: self.lease };
@@ -33,7 +31,7 @@ impl Workload for Locks {
                 _ => put_if(
                     LOCK.into(),
                     Holds::Created(0),
-                    pen.saying("held"),
+                    values.saying("held"),
                     self.lease,
                 ),
             };
@@ -47,7 +45,7 @@ impl Workload for Locks {
                 }],
                 writes: vec![Write::Put {
                     key: FENCED.into(),
-                    value: pen.saying(&fence.to_string()),
+                    value: values.saying(&fence.to_string()),
                     lease: 0,
                 }],
             }),
@@ -68,16 +66,16 @@ impl Workload for Locks {
                     ..
                 }),
             ) => {
-                let takes = matches!(&txn.writes[..], [Write::Put { key, .. }] if key == LOCK);
-                let lets_go = matches!(&txn.writes[..], [Write::Delete(_)]);
-                match (takes, succeeded) {
+                let acquires = matches!(&txn.writes[..], [Write::Put { key, .. }] if key == LOCK);
+                let releases = matches!(&txn.writes[..], [Write::Delete(_)]);
+                match (acquires, succeeded) {
                     (true, true) => self.fence = Some(*revision),
                     (true, false) => {}
-                    (false, made) if lets_go || !made => self.fence = None,
+                    (false, applied) if releases || !applied => self.fence = None,
                     (false, _) => {}
                 }
             }
-            // Whether the lock was taken nobody knows: another lease is asked for, and the old one runs out.
+            // The client may or may not hold the lock. Start over and let the old lease expire.
             (Request::Txn(_), _) => *self = Self::default(),
             _ => {}
         }

@@ -1,7 +1,7 @@
-//! What clients do: each follows one workload, which decides what it asks for next and learns from the answers.
+//! Workloads choose each client's next request from the responses so far.
 //!
-//! Workloads know keys, revisions and leases as any client does, and nothing of the machines. Every value they write is
-//! theirs alone ([`Pen`]), so a value in the store names the request that wrote it.
+//! They use only the client API. Every value is unique ([`Pen`]), so a stored value identifies the request
+//! that wrote it. To add a workload, add a module here and a [`Kind`].
 
 pub(crate) mod appends;
 mod big_values;
@@ -20,41 +20,41 @@ use crate::history::{Condition, Holds, Keys, Operation, Outcome, Reply, Request,
 use crate::random::Random;
 pub(crate) use registers::some_keys;
 
-/// A client's side of one kind of use.
+/// Generates the requests of one client.
 pub trait Workload {
-    /// What the client asks for next.
-    fn next(&mut self, pen: &mut Pen, random: &mut Random) -> Request;
-    /// Looks at a request that was answered or given up.
+    /// Returns the next request to send.
+    fn next(&mut self, values: &mut Pen, random: &mut Random) -> Request;
+    /// Called when a request completes or times out.
     fn learn(&mut self, operation: &Operation);
 }
 
-/// The kinds.
+/// The available workloads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// Keys written and read in every way, two at once too.
+    /// All kinds of reads and writes, including two-key transactions.
     Registers,
-    /// Numbers raised by one.
+    /// Compare-and-swap increments.
     Counters,
-    /// Elements added, and all read.
+    /// Inserts, removals and reads of the whole set.
     Sets,
-    /// Lists that grow at their end.
+    /// Append-only lists.
     Appends,
-    /// A lock whose creation revision is a fence.
+    /// A lock with fencing tokens.
     Locks,
-    /// Candidates, the first of whom speaks.
+    /// Leader election.
     Elections,
     /// Keys that live as long as their lease.
     Leases,
-    /// Objects changed by revision, paged lists at a revision, compaction all the time.
+    /// Conditional writes, paginated lists and frequent compaction.
     Kubernetes,
-    /// Values of many pages.
+    /// Values of 4 to 40 KiB.
     BigValues,
-    /// One key that everybody wants.
+    /// Contention on a single key.
     HotKeys,
 }
 
 impl Kind {
-    /// All of them.
+    /// Every workload.
     pub const ALL: [Kind; 10] = [
         Kind::Registers,
         Kind::Counters,
@@ -68,7 +68,7 @@ impl Kind {
         Kind::HotKeys,
     ];
 
-    /// Its name in counts and stories.
+    /// The name used in reports.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -85,7 +85,7 @@ impl Kind {
         }
     }
 
-    /// A client of this kind.
+    /// Creates the workload state for one client.
     #[must_use]
     pub fn begin(self) -> Box<dyn Workload> {
         match self {
@@ -103,7 +103,7 @@ impl Kind {
     }
 }
 
-/// Gives a client values and lease ids that nobody else uses.
+/// Generates values and lease IDs that are unique across clients.
 #[derive(Debug)]
 pub struct Pen {
     client: u32,
@@ -113,7 +113,7 @@ pub struct Pen {
 }
 
 impl Pen {
-    /// For the client of this number; values are this long unless they hold more.
+    /// `value_bytes` is the minimum and maximum length of padded values.
     #[must_use]
     pub fn new(client: u32, value_bytes: (u64, u64)) -> Self {
         Self {
@@ -124,19 +124,19 @@ impl Pen {
         }
     }
 
-    /// A name that is given once.
+    /// Returns a new unique name.
     pub fn name(&mut self) -> String {
         self.values += 1;
         format!("{}.{}", self.client, self.values)
     }
 
-    /// A value without a meaning.
+    /// Returns a unique value padded to a random length.
     pub fn value(&mut self, random: &mut Random) -> Bytes {
         let (low, high) = self.value_bytes;
         self.value_of(random.between(low, high) as usize)
     }
 
-    /// A value of this length, or a little longer.
+    /// Returns a unique value of at least `bytes` bytes.
     pub fn value_of(&mut self, bytes: usize) -> Bytes {
         let mut value = self.name();
         value.push('.');
@@ -146,12 +146,12 @@ impl Pen {
         value.into()
     }
 
-    /// A value that says something: see [`said`].
-    pub fn saying(&mut self, what: &str) -> Bytes {
-        format!("{}|{what}", self.name()).into()
+    /// Returns a unique value from which [`said`] extracts `payload`.
+    pub fn saying(&mut self, payload: &str) -> Bytes {
+        format!("{}|{payload}", self.name()).into()
     }
 
-    /// A request for a lease that nobody has.
+    /// Returns a grant request with an unused lease ID.
     pub fn grant(&mut self, random: &mut Random, ttl_max: u64) -> Request {
         self.leases += 1;
         Request::Grant {
@@ -161,7 +161,7 @@ impl Pen {
     }
 }
 
-/// What a value says behind the name that makes it unique; nothing in one without a meaning.
+/// Returns the text after a value's unique name, or an empty string if there is no payload.
 #[must_use]
 pub fn said(value: &[u8]) -> &str {
     let text = std::str::from_utf8(value).unwrap_or_default();
@@ -176,26 +176,25 @@ fn put(key: impl Into<Bytes>, value: Bytes) -> Request {
     }
 }
 
-/// A write that is made if the key is as it should be.
-fn put_if(key: Bytes, holds: Holds, value: Bytes, lease: i64) -> Request {
+/// A put that applies only if the key has the expected revision.
+fn put_if(key: Bytes, expected: Holds, value: Bytes, lease: i64) -> Request {
     let conditions = vec![Condition {
         key: key.clone(),
-        holds,
+        holds: expected,
     }];
     let writes = vec![Write::Put { key, value, lease }];
     Request::Txn(Txn { conditions, writes })
 }
 
-fn delete_if(key: Bytes, holds: Holds) -> Request {
+fn delete_if(key: Bytes, expected: Holds) -> Request {
     let conditions = vec![Condition {
         key: key.clone(),
-        holds,
+        holds: expected,
     }];
     let writes = vec![Write::Delete(key)];
     Request::Txn(Txn { conditions, writes })
 }
 
-/// A linearizable read of the newest state.
 fn read(keys: Keys) -> Request {
     Request::Range {
         keys,
@@ -205,7 +204,6 @@ fn read(keys: Keys) -> Request {
     }
 }
 
-/// All keys that begin so.
 fn prefix(start: &'static str) -> Keys {
     let mut end = start.as_bytes().to_vec();
     if let Some(last) = end.last_mut() {
@@ -221,7 +219,7 @@ fn numbered(kind: char, number: u64) -> Bytes {
     format!("{kind}{number:02}").into()
 }
 
-/// What a transaction answered: its revision, and whether it was made.
+/// Returns a transaction's revision and whether it succeeded.
 fn made(operation: &Operation) -> Option<(i64, bool)> {
     match &operation.outcome {
         Outcome::Replied(Reply::Txn {

@@ -1,4 +1,4 @@
-//! Keys that clients share, written and read in every way; two of them at once too.
+//! All kinds of reads and writes on shared keys, including two-key transactions.
 
 use std::collections::BTreeMap;
 
@@ -10,28 +10,27 @@ use crate::random::Random;
 
 const KEYS: u64 = 12;
 
-/// What one client has seen.
 #[derive(Default)]
 pub(super) struct Registers {
-    /// The newest write of each key.
+    /// Last known mod revision of each key.
     seen: BTreeMap<Bytes, i64>,
-    /// When each key was created, as it was last read.
+    /// Last known create revision of each key.
     created: BTreeMap<Bytes, i64>,
     revision: i64,
 }
 
 impl Workload for Registers {
-    fn next(&mut self, pen: &mut Pen, random: &mut Random) -> Request {
+    fn next(&mut self, values: &mut Pen, random: &mut Random) -> Request {
         match random.below(100) {
-            0..28 => put(key(random), pen.value(random)),
+            0..28 => put(key(random), values.value(random)),
             28..38 => {
                 let key = key(random);
                 let created = self.created.get(&key).filter(|_| random.chance(1, 2));
                 let as_created = created.map(|created| Holds::Created(*created));
                 let holds = as_created.unwrap_or_else(|| self.as_seen(&key));
-                put_if(key, holds, pen.value(random), 0)
+                put_if(key, holds, values.value(random), 0)
             }
-            38..50 => self.both(pen, random),
+            38..50 => self.both(values, random),
             50..56 => Request::Delete(Keys::one(key(random))),
             56..60 => Request::Delete(some_keys(random)),
             60..76 => read(some_keys(random)),
@@ -101,8 +100,8 @@ impl Registers {
         Holds::Modified(self.seen.get(key).copied().unwrap_or_default())
     }
 
-    /// Two keys at once, by half only if both are as they were seen.
-    fn both(&self, pen: &mut Pen, random: &mut Random) -> Request {
+    /// Writes two keys. Half of the time, requires both to be unchanged since they were last seen.
+    fn both(&self, values: &mut Pen, random: &mut Random) -> Request {
         let first = random.below(KEYS);
         let second = (first + 1 + random.below(KEYS - 1)) % KEYS;
         let keys = [first, second].map(|number| numbered('k', number));
@@ -118,7 +117,7 @@ impl Registers {
         };
         let writes = keys.map(|key| Write::Put {
             key,
-            value: pen.value(random),
+            value: values.value(random),
             lease: 0,
         });
         let writes = writes.into();
@@ -139,7 +138,6 @@ fn key(random: &mut Random) -> Bytes {
     numbered('k', random.below(KEYS))
 }
 
-/// Everything, a part of it, or one key.
 pub(crate) fn some_keys(random: &mut Random) -> Keys {
     match random.below(5) {
         0 => Keys::all(),

@@ -1,22 +1,21 @@
-//! A set of elements, each a key of its own.
+//! A set with one key per element.
 
 use super::{Pen, Workload, delete_if, prefix, put_if, read};
 use crate::history::{Holds, Operation, Request, Write};
 use crate::random::Random;
 
-/// First letters of the keys.
+/// Prefix of the elements' keys.
 pub(crate) const ELEMENTS: &str = "s/";
-/// Elements that a client adds before it takes one of its own out for each that it adds.
+/// A client removes its oldest element when it has added more than this.
 const OWN_MAX: usize = 12;
 
-/// The elements of one client.
 #[derive(Default)]
 pub(super) struct Sets {
     own: Vec<(bytes::Bytes, i64)>,
 }
 
 impl Workload for Sets {
-    fn next(&mut self, pen: &mut Pen, random: &mut Random) -> Request {
+    fn next(&mut self, values: &mut Pen, random: &mut Random) -> Request {
         if random.chance(1, 3) {
             return read(prefix(ELEMENTS));
         }
@@ -24,8 +23,8 @@ impl Workload for Sets {
             let (key, revision) = self.own.remove(0);
             return delete_if(key, Holds::Modified(revision));
         }
-        let key = format!("{ELEMENTS}{}", pen.name());
-        put_if(key.into(), Holds::Created(0), pen.value(random), 0)
+        let key = format!("{ELEMENTS}{}", values.name());
+        put_if(key.into(), Holds::Created(0), values.value(random), 0)
     }
 
     fn learn(&mut self, operation: &Operation) {

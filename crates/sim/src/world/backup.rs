@@ -1,4 +1,4 @@
-//! A backup of a member's state, and a new member made from it.
+//! Backs up a member's state and restores it into a new member.
 
 use std::error::Error;
 use std::path::Path;
@@ -19,16 +19,16 @@ use crate::random::Random;
 
 /// Records sized, and bytes encoded, in one step.
 const STEP: usize = 1 << 16;
-/// The only member of the cluster that a backup becomes.
+/// The only member of the restored cluster.
 const MEMBER: MemberId = MemberId(1);
 
-/// The state that a new member takes up which was made from a backup of this one, after a power loss.
-pub(super) fn restore(apply: &Apply, luck: Random) -> Result<Apply, String> {
-    try_restore(apply, luck).map_err(|error| error.to_string())
+/// Restores a backup of `apply` onto a new disk, cuts the power, and returns the recovered state.
+pub(super) fn restore(apply: &Apply, crash_random: Random) -> Result<Apply, String> {
+    try_restore(apply, crash_random).map_err(|error| error.to_string())
 }
 
-fn try_restore(apply: &Apply, luck: Random) -> Result<Apply, Box<dyn Error>> {
-    let disk = Disk::new(luck);
+fn try_restore(apply: &Apply, crash_random: Random) -> Result<Apply, Box<dyn Error>> {
+    let disk = Disk::new(crash_random);
     let path = Path::new("/backup");
     write_database(&disk, path, apply)?;
     let founding = Founding {

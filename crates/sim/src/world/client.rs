@@ -1,4 +1,4 @@
-//! A client that writes and reads as its workload says, one request at a time.
+//! A client that runs a workload, one request at a time.
 
 use kvorum_proto::ids::Moment;
 
@@ -8,18 +8,16 @@ use crate::history::{Keys, Operation, Outcome, Request};
 use crate::random::Random;
 use crate::workload::{Kind, Pen, Workload};
 
-/// One client. It has one request on its way at most.
 pub(super) struct Client {
     pub(super) kind: Kind,
     workload: Box<dyn Workload>,
     pen: Pen,
-    /// Whether it asks for something by itself.
+    /// False for the client that only sends the simulator's own requests.
     pub(super) acts: bool,
-    /// The request it waits for.
     pub(super) waits_for: Option<OperationId>,
-    /// The life of the member that it sent it to.
+    /// Boot number of the process that got the pending request.
     pub(super) boot: u64,
-    /// The member that it talks to.
+    /// The member this client is connected to.
     pub(super) member: Place,
 }
 
@@ -36,12 +34,11 @@ impl Client {
         }
     }
 
-    /// What it asks for next.
     pub(super) fn choose(&mut self, random: &mut Random) -> Request {
         self.workload.next(&mut self.pen, random)
     }
 
-    /// A write for the sake of writing.
+    /// A put that tests whether the cluster accepts writes.
     pub(super) fn probe(&mut self, random: &mut Random) -> Request {
         Request::Put {
             key: "probe".into(),
@@ -50,7 +47,6 @@ impl Client {
         }
     }
 
-    /// Learns from a request that was answered or given up.
     pub(super) fn learn(&mut self, operation: &Operation) {
         self.workload.learn(operation);
     }
@@ -66,7 +62,6 @@ pub(super) fn read_all(revision: i64) -> Request {
     }
 }
 
-/// An operation that was just sent.
 pub(super) fn sent(client: u32, invoked: Moment, request: Request) -> Operation {
     Operation {
         client,

@@ -1,15 +1,14 @@
-//! The drill of a leader that comes back with entries which the others have gone on without.
+//! A drill in which a deposed leader returns with uncommitted entries.
 //!
-//! 1. A leader is cut off and goes on taking requests: entries of its term that nobody else has.
-//! 2. Somebody else wins a later term, and is cut off before anybody has heard of its first entry.
-//! 3. The first one leads again, in a later term still. Its old entries reach the others, the first entry of the new term
-//!    does not. Now a majority has an entry that is committed nevertheless by nobody: a leader counts copies of its own
-//!    term only.
-//! 4. The first one is cut off, the second one is back. Its log ends in a later term than the old entries, so it wins, and
-//!    they must go, however many members have them.
+//! 1. The first leader is isolated and keeps appending entries.
+//! 2. A second member wins a later term and is isolated before it replicates anything.
+//! 3. The first leader is re-elected and replicates its old entries, but none of the new term. A majority now
+//!    has them, yet they are not committed: a leader only counts replicas of entries from its own term.
+//! 4. The first leader is isolated and the second returns. Its last entry has a later term, so it wins and
+//!    overwrites the old entries.
 //!
-//! So that it is known who wins, either of the two is with a bare majority only: each of the others needs the vote of the
-//! one whose log is the newest. Everything is done by cuts that are renewed for as long as they are wanted.
+//! Each leader is connected to a bare majority, so no other member can win without its vote. The partitions
+//! are short and renewed as long as needed.
 //!
 //! Source: D. Ongaro and J. Ousterhout, In Search of an Understandable Consensus Algorithm, figure 8.
 
@@ -23,16 +22,13 @@ use super::World;
 use super::drill::Drill;
 use super::node::Place;
 
-/// The world is looked at this often,
 pub(super) const LOOKS_EVERY: Duration = Duration::from_millis(100);
-/// and a cut lasts a little longer.
+/// Longer than the poll interval, so that renewed partitions have no gap.
 const CUT: Duration = Duration::from_millis(150);
-/// So long after an old entry has left, it has been written down by who gets it, and acknowledged.
+/// Enough time for a follower to persist and acknowledge an entry.
 const HEARD: Duration = Duration::from_millis(600);
-/// What takes longer is given up.
 const LONGEST: Duration = Duration::from_secs(20);
 
-/// A leader that is to come back.
 pub(super) struct Comeback {
     first: Place,
     stage: Stage,
@@ -40,21 +36,21 @@ pub(super) struct Comeback {
 }
 
 enum Stage {
-    /// The first leader is alone.
+    /// The first leader is isolated.
     Alone,
-    /// Another one has won, and the first one is with a bare majority.
+    /// A second leader was elected, and the first is connected to a bare majority.
     Back(Others),
-    /// Since then its old entries are on their way, and nothing else.
+    /// Since this time, only the first leader's old entries get through.
     Heard(Others, Moment),
-    /// The second leader is with that majority.
+    /// The second leader is connected to that majority.
     Overwritten(Others),
 }
 
-/// Who takes part besides the first leader.
+/// The participants other than the first leader.
 #[derive(Clone)]
 struct Others {
     second: Place,
-    /// Whoever of the two is with them has a bare majority.
+    /// Voters that form a bare majority with either leader.
     witnesses: Vec<Place>,
 }
 
@@ -65,7 +61,7 @@ impl Others {
 }
 
 impl World {
-    /// Looks how far it has come, and renews the cuts.
+    /// Advances the stage and renews the partition.
     pub(super) fn drill_comeback(&mut self) {
         let Some(mut comeback) = self.drilling.comeback.take() else {
             return self.begin_comeback();
@@ -95,7 +91,7 @@ impl World {
         if self.voters().len() < 3 || !self.drilling.random.chance(1, 20) {
             return;
         }
-        self.tell_of_fault(first, "is cut off, whoever leads", "leaders isolated");
+        self.tell_of_fault(first, "is isolated", "leaders isolated");
         self.part(&[first], self.now + CUT);
         self.drilling.comeback = Some(Comeback {
             first,
@@ -104,8 +100,8 @@ impl World {
         });
     }
 
-    /// A member leads, and nobody has heard so yet.
-    pub(super) fn note_comeback(&mut self, place: Place, leadership: &Leadership) {
+    /// Called when a member becomes leader, before its peers know.
+    pub(super) fn note_comeback(&mut self, node_index: Place, leadership: &Leadership) {
         if !self.drills(Drill::Comebacks) || leadership.settled {
             return;
         }
@@ -114,30 +110,31 @@ impl World {
         };
         let first = comeback.first;
         match &comeback.stage {
-            Stage::Alone if place != first => {
-                let others = self.others(first, place);
+            Stage::Alone if node_index != first => {
+                let others = self.others(first, node_index);
                 let comeback = self.drilling.comeback.take();
-                // Without entries of its own the first one cannot lead again, nor is there anything to look at.
+                // Without uncommitted entries, the first leader cannot win again and there is nothing to
+                // test.
                 if let (Some(mut comeback), Some(others)) = (comeback, others)
-                    && self.last(first) >= self.last(place)
+                    && self.last(first) >= self.last(node_index)
                 {
                     self.part(&others.with(first), self.now + CUT);
                     comeback.stage = Stage::Back(others);
                     self.drilling.comeback = Some(comeback);
                 }
             }
-            Stage::Back(_) | Stage::Heard(..) if place != first => self.drilling.comeback = None,
-            Stage::Overwritten(others) if place != others.second => self.drilling.comeback = None,
+            Stage::Back(_) | Stage::Heard(..) if node_index != first => self.drilling.comeback = None,
+            Stage::Overwritten(others) if node_index != others.second => self.drilling.comeback = None,
             _ => {}
         }
     }
 
-    /// Who else takes part, if there are enough.
+    /// Returns `None` if too few voters are running.
     fn others(&mut self, first: Place, second: Place) -> Option<Others> {
         let mut voters = self.voters();
         let witnesses_wanted = voters.len() / 2;
-        voters.retain(|place| {
-            *place != first && *place != second && self.nodes[*place].process.is_some()
+        voters.retain(|node_index| {
+            *node_index != first && *node_index != second && self.nodes[*node_index].process.is_some()
         });
         while voters.len() > witnesses_wanted {
             let one = self.drilling.random.below(voters.len() as u64) as usize;
@@ -148,20 +145,19 @@ impl World {
     }
 
     fn voters(&self) -> Vec<Place> {
-        let roster = self.newest_roster();
-        let voters = roster.iter().flat_map(|roster| roster.voters());
+        let membership = self.newest_roster();
+        let voters = membership.iter().flat_map(|membership| membership.voters());
         voters
             .filter_map(|voter| self.place_of(voter.id()))
             .collect()
     }
 
-    /// The last index in the log of a member.
-    fn last(&self, place: Place) -> Option<LogIndex> {
-        let process = self.nodes[place].process.as_ref()?;
+    fn last(&self, node_index: Place) -> Option<LogIndex> {
+        let process = self.nodes[node_index].process.as_ref()?;
         Some(process.core.status().last)
     }
 
-    /// A message is on its way. Once old entries of the leader that is back have left, its receiver hears no more of it.
+    /// Lets the returned leader send its old entries to a peer, then cuts the link.
     pub(super) fn watch_comeback(&mut self, from: Place, to: Place, message: &Message) {
         let Some(comeback) = &mut self.drilling.comeback else {
             return;
@@ -174,8 +170,8 @@ impl World {
         match &comeback.stage {
             Stage::Back(others) if from == comeback.first => {
                 comeback.stage = Stage::Heard(others.clone(), self.now);
-                let what = "is back, and heard only with what it had before";
-                self.tell_of_fault(from, what, "leaders that come back");
+                let what = "leads again and replicates only its old entries";
+                self.tell_of_fault(from, what, "leader comebacks");
             }
             Stage::Heard(..) if from == comeback.first => {}
             _ => return,

@@ -23,8 +23,8 @@ pub(super) struct Digests {
 
 impl World {
     /// Checks the digests of the entries after `from` and up to `to`, which a member has just applied.
-    pub(super) fn check_digests(&mut self, place: Place, from: LogIndex, to: LogIndex) {
-        let Some(process) = &self.nodes[place].process else {
+    pub(super) fn check_digests(&mut self, node_index: Place, from: LogIndex, to: LogIndex) {
+        let Some(process) = &self.nodes[node_index].process else {
             return;
         };
         let trail = process.core.apply().trail();
@@ -33,38 +33,38 @@ impl World {
             if let Some(digest) = trail.digest(EntrySpan::single(index))
                 && *self.digests.first_seen.entry(index).or_insert(digest.sums) != digest.sums
             {
-                let story = format!("member {place} differs at entry {index}");
-                return self.violated(NO_FALSE_ALARM, story);
+                let details = format!("member {node_index} differs at entry {index}");
+                return self.violated(NO_FALSE_ALARM, details);
             }
         }
         if from.0 / ENTRIES_PER_AUDIT != to.0 / ENTRIES_PER_AUDIT {
-            self.audit(place);
+            self.audit(node_index);
         }
     }
 
     /// Runs one round of the server's audit against the members that are up.
-    fn audit(&mut self, place: Place) {
-        let node = &self.nodes[place];
+    fn audit(&mut self, node_index: Place) {
+        let node = &self.nodes[node_index];
         let Some(process) = &node.process else {
             return;
         };
         let apply = process.core.apply();
-        let (trail, roster) = (apply.trail(), &apply.cluster().roster);
+        let (trail, membership) = (apply.trail(), &apply.cluster().roster);
         let audit = self.digests.audits.entry(process.boot);
         let audit = audit.or_insert_with(|| Audit::new(node.id));
         let verified = audit.verified();
-        for (peer, span) in audit.begin_round(trail, roster) {
+        for (peer, span) in audit.begin_round(trail, membership) {
             let other = self.nodes.iter().find(|other| other.id == peer);
             let other = other.and_then(|other| other.process.as_ref());
             if let Some(digest) = other.and_then(|other| other.core.apply().trail().digest(span))
                 && audit.answer(trail, peer, Answer::Digest(digest)).is_some()
             {
-                let story = format!("member {place} differs from {peer} in {span:?}");
-                return self.violated(NO_FALSE_ALARM, story);
+                let details = format!("member {node_index} differs from {peer} in {span:?}");
+                return self.violated(NO_FALSE_ALARM, details);
             }
         }
-        if let Some(finding) = audit.end_round(trail, roster, self.now) {
-            self.violated(NO_FALSE_ALARM, format!("member {place}: {finding:?}"));
+        if let Some(finding) = audit.end_round(trail, membership, self.now) {
+            self.violated(NO_FALSE_ALARM, format!("member {node_index}: {finding:?}"));
         } else if audit.verified() > verified {
             self.count("digest audits passed");
         }

@@ -1,9 +1,8 @@
-//! Drills: faults that come one after another on purpose.
+//! Drills: scripted fault sequences.
 //!
-//! What chance brings together once in a thousand hours is here waited for: a vote that decides and its witness, who loses
-//! power right after it; an answer that is on its way for longer than the question is asked again; a snapshot that meets
-//! entries which are not applied, and a power loss that meets the snapshot. A run has one drill at most, drawn from its
-//! seed. Whatever a drill does, a cluster must bear: nothing acknowledged is lost, and no read is stale.
+//! Some bugs need timing that random faults almost never produce, such as a voter losing power right after
+//! its deciding vote. A drill waits for such a moment and then injects the fault. Each rough or hostile
+//! multi-member run has one drill, chosen by its seed. All checkers still apply.
 
 use std::time::Duration;
 
@@ -18,31 +17,30 @@ use super::{Event, World};
 use crate::disk::Fault;
 use crate::random::Random;
 
-/// A leader that is cut off is asked so often to hand the lead over,
+/// Number of leadership transfers requested from an isolated leader.
 const HAND_OVERS: u32 = 7;
-/// and so long lies between: it takes one to two seconds to see that nobody hears it.
+/// The attempts span the one to two seconds a leader needs to notice its isolation.
 const HAND_OVER_PAUSE: Duration = Duration::from_millis(300);
 
-/// A series of faults with one aim.
+/// A scripted fault sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Drill {
-    /// Elections are won by a bare majority of which the others do not hear; those who voted lose their power right
-    /// after it, and the winner is cut off.
+    /// A candidate is cut off from some members, its voters lose power right after voting, and the winner is
+    /// isolated.
     Elections,
-    /// Links are late for a while, by more than the time after which a member asks again; the lead moves meanwhile, or
-    /// cannot move as its holder is cut off.
+    /// Links lag for longer than the retry interval. Leadership is transferred over such a link, or from an
+    /// isolated leader.
     Links,
-    /// Learners are removed, and promoted through a member that has not heard of it.
+    /// A learner is removed, then promoted through a member that has not applied the removal.
     Membership,
-    /// A leader comes back with entries that others have gone on without, and goes again.
+    /// A deposed leader replicates its old entries, which are then overwritten (figure 8 of the Raft paper).
     Comebacks,
-    /// Members fall behind without applying what they have, get snapshots, and lose their power while these are
-    /// written down.
+    /// A member with unapplied entries receives a snapshot and loses power while recording it in the WAL.
     Snapshots,
 }
 
 impl Drill {
-    /// All of them.
+    /// Every drill.
     pub const ALL: [Drill; 5] = [
         Drill::Elections,
         Drill::Links,
@@ -64,14 +62,12 @@ impl Drill {
     }
 }
 
-/// What a drill keeps in mind.
 pub(super) struct Drilling {
     pub(super) random: Random,
-    /// The newest term with an election, and the candidate whose election is disturbed, if any.
+    /// The latest election term, and the targeted candidate, if any.
     election: (Term, Option<Place>),
-    /// Where the power goes at a job of the log, and after how many others.
+    /// The member that will lose power during a WAL job, and the number of jobs to let pass first.
     install: Option<(Place, u64)>,
-    /// The leader that is to come back, if any.
     pub(super) comeback: Option<Comeback>,
 }
 
@@ -85,7 +81,6 @@ impl Drilling {
         }
     }
 
-    /// A duration between two numbers of milliseconds.
     fn millis(&mut self, low: u64, high: u64) -> Duration {
         Duration::from_millis(self.random.between(low, high))
     }
@@ -101,7 +96,6 @@ impl World {
         self.plan(pause, Event::Drill);
     }
 
-    /// Faults have ended: whatever was under way is given up.
     pub(super) fn end_drill(&mut self) {
         self.drilling.comeback = None;
     }
@@ -110,7 +104,6 @@ impl World {
         self.mix.drill == Some(drill) && !self.is_resting
     }
 
-    /// The next fault of the series.
     pub(super) fn drill(&mut self) {
         if self.is_resting {
             return;
@@ -125,20 +118,19 @@ impl World {
         }
     }
 
-    /// A leader is cut off, and asked again and again to hand the lead over until it sees that it has none.
     fn drill_deposed(&mut self, leader: Place) {
         let to = self.drilling.random.below(self.nodes.len() as u64) as Place;
         let length = self.drilling.millis(2_500, 6_000);
-        let what = "is cut off, and asked to hand the lead over";
+        let what = "is isolated and asked to transfer leadership";
         self.tell_of_fault(leader, what, "leaders isolated");
         self.part(&[leader], self.now + length);
-        let (place, to) = (leader, self.nodes[to].id);
-        for asked in 1..=HAND_OVERS {
-            self.plan(HAND_OVER_PAUSE * asked, Event::HandOver { place, to });
+        let (node_index, to) = (leader, self.nodes[to].id);
+        for attempt in 1..=HAND_OVERS {
+            self.plan(HAND_OVER_PAUSE * attempt, Event::HandOver { place: node_index, to });
         }
     }
 
-    /// What one member says to another is late for a while; mostly it is the leader who is not heard in time.
+    /// Delays one link, usually from the leader. Sometimes isolates the leader instead.
     fn drill_link(&mut self) {
         let places = self.nodes.len() as u64;
         let leader = self.leader().filter(|_| self.drilling.random.chance(3, 4));
@@ -154,9 +146,9 @@ impl World {
         }
         let late = self.drilling.millis(50, 1_800);
         let until = self.now + self.drilling.millis(500, 5_000);
-        self.tell_of_fault(from, "is heard late by one other", "links that lag");
+        self.tell_of_fault(from, "has a lagging link to one peer", "lagging links");
         self.log.line(self.now, || {
-            format!("what member {from} says to member {to} is late by {late:?} until {until:?}")
+            format!("messages from member {from} to member {to} are delayed by {late:?} until {until:?}")
         });
         self.lags.insert((from, to), (until, late));
         if Some(from) == leader && self.drilling.random.chance(1, 3) {
@@ -164,18 +156,18 @@ impl World {
         }
     }
 
-    /// A learner is removed by the leader, and promoted through a member that applies nothing meanwhile: whoever carries
-    /// changes out must refuse the second one, on every member.
+    /// Removes a learner through the leader and promotes it through a stalled member. Every member must
+    /// reject the promotion when applying it.
     fn drill_membership(&mut self) {
-        let (Some(roster), Some(leader)) = (self.newest_roster(), self.leader()) else {
+        let (Some(membership), Some(leader)) = (self.newest_roster(), self.leader()) else {
             return;
         };
-        let learner = roster.members().find(|member| member.is_learner);
+        let learner = membership.members().find(|member| member.is_learner);
         let Some(id) = learner.map(cluster::Member::id) else {
-            self.add(leader, &roster, true);
+            self.add(leader, &membership, true);
             return;
         };
-        let is_other = |place: &Place| *place != leader && self.nodes[*place].id != id;
+        let is_other = |node_index: &Place| *node_index != leader && self.nodes[*node_index].id != id;
         let others = (0..self.nodes.len()).filter(is_other);
         let others: Vec<Place> = others.filter(|it| self.serving(*it).is_some()).collect();
         if others.is_empty() {
@@ -183,56 +175,55 @@ impl World {
         }
         let late = *self.drilling.random.pick(&others);
         let asks_in = self.drilling.millis(100, 1_500);
-        self.tell_of_fault(late, "applies nothing for a while", "applies that stall");
+        self.tell_of_fault(late, "stops applying entries for a while", "apply stalls");
         self.nodes[late].stalled_until = self.now + asks_in + Duration::from_millis(500);
         self.propose_change(leader, &Change::Remove(id), "members removed");
         self.plan(asks_in, Event::Promote { place: late, id });
     }
 
-    /// One member applies nothing of what it hears and is cut off then; it hears again shortly before it applies again.
-    /// Of two membership changes it has the first one unapplied, and gets the second one in a snapshot.
+    /// Stalls a member's apply, isolates the member, and reconnects it shortly before apply resumes. It then
+    /// has one membership change unapplied and gets a second one in a snapshot.
     fn drill_standstill(&mut self) {
-        let place = self.drilling.random.below(self.nodes.len() as u64) as Place;
-        let hears = self.drilling.millis(50, 500);
-        let apart = self.drilling.millis(100, 2_000);
+        let node_index = self.drilling.random.below(self.nodes.len() as u64) as Place;
+        let connected = self.drilling.millis(50, 500);
+        let isolated = self.drilling.millis(100, 2_000);
         let slack = self.drilling.millis(200, 1_200);
-        self.tell_of_fault(place, "applies nothing for a while", "applies that stall");
-        self.nodes[place].stalled_until = self.now + hears + apart + slack;
-        let length = apart;
-        self.plan(hears, Event::CutOff { place, length });
-        if let (Some(roster), Some(leader)) = (self.newest_roster(), self.leader()) {
-            let learner = roster.members().find(|member| member.is_learner);
+        self.tell_of_fault(node_index, "stops applying entries for a while", "apply stalls");
+        self.nodes[node_index].stalled_until = self.now + connected + isolated + slack;
+        let length = isolated;
+        self.plan(connected, Event::CutOff { place: node_index, length });
+        if let (Some(membership), Some(leader)) = (self.newest_roster(), self.leader()) {
+            let learner = membership.members().find(|member| member.is_learner);
             let id = match learner.map(cluster::Member::id) {
                 Some(id) => {
-                    self.promote(leader, &roster);
+                    self.promote(leader, &membership);
                     id
                 }
-                None if self.add(leader, &roster, true) => self.nodes[self.nodes.len() - 1].id,
+                None if self.add(leader, &membership, true) => self.nodes[self.nodes.len() - 1].id,
                 None => return,
             };
-            self.plan(hears + apart / 2, Event::Reconfigure { id });
+            self.plan(connected + isolated / 2, Event::Reconfigure { id });
         }
     }
 
-    /// A learner is promoted, a voter removed.
     pub(super) fn reconfigure(&mut self, id: MemberId) {
-        let (Some(roster), Some(leader)) = (self.newest_roster(), self.leader()) else {
+        let (Some(membership), Some(leader)) = (self.newest_roster(), self.leader()) else {
             return;
         };
-        match roster.member(id) {
-            Some(member) if member.is_learner => self.promote(leader, &roster),
-            Some(_) => self.remove(leader, &roster, id),
+        match membership.member(id) {
+            Some(member) if member.is_learner => self.promote(leader, &membership),
+            Some(_) => self.remove(leader, &membership, id),
             None => {}
         }
     }
 
-    pub(super) fn cut_off(&mut self, place: Place, length: Duration) {
+    pub(super) fn cut_off(&mut self, node_index: Place, length: Duration) {
         if !self.is_resting {
-            self.part(&[place], self.now + length);
+            self.part(&[node_index], self.now + length);
         }
     }
 
-    /// How much later than usual a message arrives.
+    /// Returns the extra delay currently injected on a link.
     pub(super) fn lag(&self, from: Place, to: Place) -> Duration {
         match self.lags.get(&(from, to)) {
             Some((until, late)) if *until > self.now => *late,
@@ -240,12 +231,12 @@ impl World {
         }
     }
 
-    /// Whether a machine of a member takes no step at present, whatever waits for it.
-    pub(super) fn is_stalled(&self, place: Place, machine: Machine) -> bool {
-        machine == Machine::Apply && self.nodes[place].stalled_until > self.now
+    /// Whether a drill currently prevents this state machine from running.
+    pub(super) fn is_stalled(&self, node_index: Place, machine: Machine) -> bool {
+        machine == Machine::Apply && self.nodes[node_index].stalled_until > self.now
     }
 
-    /// Looks at a message of an election before it leaves.
+    /// Called for each message before it is sent.
     pub(super) fn watch_election(&mut self, from: Place, to: Place, message: &Message) {
         if !self.drills(Drill::Elections) {
             return;
@@ -272,11 +263,11 @@ impl World {
         }
     }
 
-    /// Some of the others do not hear of the candidate for a while.
+    /// Cuts the links between the candidate and some of its peers.
     fn keep_election_quiet(&mut self, candidate: Place) {
         self.tell_of_fault(
             candidate,
-            "campaigns unheard by some",
+            "campaigns while cut off from some peers",
             "elections disturbed",
         );
         let until = self.now + self.drilling.millis(1_000, 4_000);
@@ -288,33 +279,33 @@ impl World {
         }
     }
 
-    /// Whoever has won a disturbed election is cut off before it has said so.
-    pub(super) fn silence_winner(&mut self, place: Place, term: Term) {
-        if self.drills(Drill::Elections) && self.drilling.election == (term, Some(place)) {
+    /// Isolates the targeted candidate before it can announce its victory.
+    pub(super) fn silence_winner(&mut self, node_index: Place, term: Term) {
+        if self.drills(Drill::Elections) && self.drilling.election == (term, Some(node_index)) {
             self.drilling.election.1 = None;
             let until: Moment = self.now + self.drilling.millis(500, 4_000);
-            self.part(&[place], until);
+            self.part(&[node_index], until);
         }
     }
 
-    /// A snapshot was received: now and then the power goes while the log's record of it is written.
-    pub(super) fn drill_install(&mut self, place: Place) {
+    /// After a snapshot is received, may schedule a power loss for the WAL write that records it.
+    pub(super) fn drill_install(&mut self, node_index: Place) {
         if self.drills(Drill::Snapshots) && self.drilling.random.chance(1, 2) {
-            self.drilling.install = Some((place, self.drilling.random.below(2)));
+            self.drilling.install = Some((node_index, self.drilling.random.below(2)));
         }
     }
 
-    /// A job of the log is about to run.
-    pub(super) fn disturb_install(&mut self, place: Place, lane: usize) {
+    /// Called before each disk job.
+    pub(super) fn disturb_install(&mut self, node_index: Place, lane: usize) {
         if self.is_resting {
             return;
         }
         match &mut self.drilling.install {
-            Some((at, left)) if *at == place && lane == 0 && *left > 0 => *left -= 1,
-            Some((at, _)) if *at == place && lane == 0 => {
+            Some((at, left)) if *at == node_index && lane == 0 && *left > 0 => *left -= 1,
+            Some((at, _)) if *at == node_index && lane == 0 => {
                 self.drilling.install = None;
-                let disk = &self.nodes[place].disk;
-                // The first call writes, the second one makes it durable: mostly the power goes between them.
+                let disk = &self.nodes[node_index].disk;
+                // The first call writes and the second syncs. Usually crash between them.
                 let late = u64::from(self.drilling.random.chance(1, 4));
                 disk.plan(disk.calls() + late, Fault::CrashAfter);
             }

@@ -1,59 +1,59 @@
-//! Which faults there are, and during what they struck.
+//! The fault names, and their coverage of each workload.
 
 use std::collections::BTreeMap;
 
 use super::World;
 use super::node::Place;
 
-/// How often a fault struck while a client of a kind of use waited for an answer.
+/// How often each fault hit a pending request, keyed by fault and workload name.
 pub type Pairs = BTreeMap<(&'static str, &'static str), u64>;
 
-/// What a storm of watchers is called beside the kinds of use.
+/// The workload name under which watch storms are counted.
 pub const STORMS: &str = "watch storms";
 
-/// Every fault that strikes while clients are at work.
+/// Names of all faults injected while clients are running.
 pub const FAULTS: &[&str] = &[
     "kills",
     "power losses",
     "files torn",
     "sectors lost",
     "sectors kept",
-    "names lost",
-    "reads of the disk failed",
+    "directory changes lost",
+    "disk reads failed",
     "writes failed",
     "syncs failed",
     "disk calls refused by a full disk",
     "disk jobs hung",
-    "disks that lie",
-    "pauses of the process",
-    "clocks put ahead",
-    "clocks that drift",
-    "clocks that stand still",
-    "members that are slow",
-    "messages late",
+    "disks ignoring syncs",
+    "process pauses",
+    "forward clock jumps",
+    "drifting clocks",
+    "stopped clocks",
+    "slow members",
+    "messages delayed",
     "messages lost",
-    "messages sent twice",
-    "messages that overtake others",
+    "messages duplicated",
+    "messages reordered",
     "leaders isolated",
     "partitions",
-    "members that hear nobody",
-    "members that nobody hears",
-    "links that flap",
-    "links that lag",
+    "inbound partitions",
+    "outbound partitions",
+    "flapping links",
+    "lagging links",
     "elections disturbed",
-    "leaders that come back",
-    "applies that stall",
+    "leader comebacks",
+    "apply stalls",
     "connections reset",
     "snapshots lost",
-    "snapshots that give way to another",
-    "snapshots given up in silence",
-    "snapshots with a wrong byte",
-    "deaths while a snapshot comes in",
-    "deaths while a snapshot goes out",
-    "deaths during a checkpoint",
-    "deaths during a copy",
-    "deaths during a compaction",
-    "deaths during the installation of a snapshot",
+    "snapshots preempted",
+    "snapshots timed out",
+    "snapshots corrupted",
+    "crashes while receiving a snapshot",
+    "crashes while sending a snapshot",
+    "crashes during a checkpoint",
+    "crashes during a segment merge",
+    "crashes during a compaction",
+    "crashes while installing a snapshot",
     "learners added",
     "voters added",
     "learners promoted",
@@ -61,21 +61,21 @@ pub const FAULTS: &[&str] = &[
     "members wiped",
     "members wiped and replaced",
     "addresses changed",
-    "leads moved",
+    "leadership transfers",
     "quotas reached",
     "quotas cleared",
 ];
 
 impl World {
-    /// A fault strikes: it is counted, alone and with what clients are doing.
+    /// Counts a fault, both in total and per workload.
     pub(super) fn struck(&mut self, fault: &'static str) {
         self.count(fault);
         self.pair(fault);
     }
 
-    /// Counts a fault with what clients are doing.
+    /// Counts a fault for each workload with a pending request.
     pub(super) fn pair(&mut self, fault: &'static str) {
-        debug_assert!(FAULTS.contains(&fault), "{fault} is not in the list");
+        debug_assert!(FAULTS.contains(&fault), "{fault} is missing from FAULTS");
         if self.is_resting {
             return;
         }
@@ -90,18 +90,18 @@ impl World {
         }
     }
 
-    /// Looks at what a disk has counted since the last time.
-    pub(super) fn note_disk(&mut self, place: Place) {
-        let now = self.nodes[place].disk.counts();
-        let before = std::mem::replace(&mut self.nodes[place].noted, now);
+    /// Records coverage for the disk faults since the previous call.
+    pub(super) fn note_disk(&mut self, node_index: Place) {
+        let now = self.nodes[node_index].disk.counts();
+        let before = std::mem::replace(&mut self.nodes[node_index].noted, now);
         let kinds = [
             ("power losses", before.crashes, now.crashes),
             ("files torn", before.files_torn, now.files_torn),
             ("sectors lost", before.sectors_lost, now.sectors_lost),
             ("sectors kept", before.sectors_kept, now.sectors_kept),
-            ("names lost", before.names_lost, now.names_lost),
+            ("directory changes lost", before.names_lost, now.names_lost),
             (
-                "reads of the disk failed",
+                "disk reads failed",
                 before.failed_reads,
                 now.failed_reads,
             ),

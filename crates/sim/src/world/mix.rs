@@ -1,4 +1,4 @@
-//! How a run is disturbed: everything that a seed decides before the first step.
+//! The configuration of a run, derived from its seed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,142 +13,142 @@ use crate::disk::Fault;
 use crate::random::Random;
 use crate::workload::Kind;
 
-/// A kind of weather.
+/// How frequent and severe faults are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Weather {
-    /// The process is killed now and then; the disk is sound.
+    /// Occasional process kills, and no disk faults.
     Quiet,
     /// Every kind of fault, with time to recover.
     Rough,
-    /// Faults on the heels of faults, small windows, a slow disk.
+    /// Back-to-back faults, small watch windows and slow disks.
     Hostile,
 }
 
 /// The settings of one run.
 #[derive(Clone, Debug)]
 pub struct Mix {
-    /// The kind.
+    /// How frequent and severe faults are.
     pub weather: Weather,
-    /// Members that found the cluster.
+    /// Number of initial members.
     pub members: u32,
-    /// Whether an operator adds, promotes, removes and replaces members and moves the lead.
+    /// Whether an operator changes the membership and transfers leadership.
     pub operates: bool,
     /// Whether clients are users whose permissions keep changing.
     pub has_users: bool,
-    /// Entries between two trims of the log in memory, and entries kept for slow followers.
+    /// Entries between trims of the in-memory log.
     pub snapshot_count: u64,
-    /// See `snapshot_count`.
+    /// Entries retained for slow followers.
     pub catch_up_entries: u64,
-    /// And their bytes at most.
+    /// Maximum total size of the retained entries.
     pub catch_up_bytes_max: u64,
-    /// Bytes of committed entries that apply may have unconfirmed: few, so that others wait.
+    /// Bytes of committed entries that may be in flight to apply. Small values cause backpressure.
     pub apply_credit_bytes: u64,
-    /// A message between members has so many bytes of entries at most, and one entry at least.
+    /// Maximum bytes of entries per peer message. One entry is always allowed.
     pub append_bytes_max: u64,
-    /// Messages between members that are lost, in a thousand.
+    /// Peer messages dropped, per thousand.
     pub lost_per_mille: u64,
-    /// Messages between members that arrive twice, in a thousand.
+    /// Peer messages duplicated, per thousand.
     pub twice_per_mille: u64,
-    /// The longest way of a message between members, in microseconds.
+    /// Maximum latency of a peer message.
     pub travel_micros_max: u64,
-    /// Clients that write and read, and how.
+    /// The workload of each client.
     pub workloads: Vec<Kind>,
-    /// Logical bytes that a member may store; none: as many as it likes.
+    /// Storage quota in logical bytes, if any.
     pub quota_bytes: Option<u64>,
-    /// Clients that watch.
+    /// Number of watch clients.
     pub watch_clients: u32,
-    /// The pause of a client between an answer and its next request, in microseconds.
+    /// Range of a client's delay between a response and its next request.
     pub think_micros: (u64, u64),
     /// The time between two faults, in milliseconds.
     pub fault_gap_millis: (u64, u64),
-    /// How long a process that died stays away, in milliseconds.
+    /// Range of the downtime before a crashed process restarts.
     pub down_millis: (u64, u64),
     /// How long a disk job takes, in microseconds.
     pub job_micros: (u64, u64),
-    /// Values are this long, in bytes.
+    /// Range of value sizes.
     pub value_bytes: (u64, u64),
-    /// Layout of the log: tiny files, so that many are begun.
+    /// WAL options. Files are tiny so that they rotate often.
     pub log: Options,
-    /// How the state gets into files: often.
+    /// Checkpoint and segment settings.
     pub state: StateMix,
-    /// How much a watch stream may hold: messages and bytes.
+    /// Capacity of a watch stream, in messages and bytes.
     pub window: (usize, usize),
-    /// Events of more bytes come in pieces where a watcher allows it.
+    /// Larger watch messages are fragmented if the watcher allows it.
     pub message_bytes_max: usize,
-    /// A snapshot between members travels in pieces of so many bytes.
+    /// Size of a snapshot chunk.
     pub piece_bytes: u64,
-    /// The pause between two of them, in microseconds.
+    /// Range of the delay between snapshot chunks.
     pub piece_micros: (u64, u64),
-    /// Records that a compaction looks at in one step.
+    /// Records processed per compaction step.
     pub compact_step: usize,
-    /// The longest pause between two such steps, in microseconds.
+    /// Maximum pause between compaction steps.
     pub compact_pause_micros: u64,
-    /// Whether the machines' invariants are checked after each step; slow, so a part of the seeds does.
+    /// Whether to check the state machines' invariants. This is slow, so only some seeds do.
     pub checks_invariants: bool,
-    /// How long clients and faults go on, in virtual time.
+    /// Virtual time during which clients run and faults are injected.
     pub length: Duration,
-    /// A series of faults with one aim, beside those that strike by chance.
+    /// A scripted fault sequence, in addition to the random faults.
     pub drill: Option<Drill>,
-    /// Whether faults strike by chance; else only what a [`Trial`] says happens.
+    /// False in a [`Trial`], which specifies its own fault.
     pub disturbs: bool,
-    /// The faults with these numbers do not strike.
+    /// Sequence numbers of faults to skip.
     pub left_out: BTreeSet<u64>,
 }
 
-/// What is left out of a run, to see whether it matters, or asked for in one.
+/// Overrides of a seed's configuration, from the command line or the shrinker.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cut {
-    /// How long clients and faults go on, in virtual time.
+    /// Virtual time during which clients run and faults are injected.
     pub length: Duration,
-    /// This weather instead of the one that the seed draws.
+    /// Overrides the fault intensity.
     pub weather: Option<Weather>,
-    /// So many founders instead of as many as the seed draws.
+    /// Overrides the number of initial members.
     pub members: Option<u32>,
-    /// Without an operator.
+    /// Disables the operator.
     pub operator: bool,
-    /// Without a drill.
+    /// Disables the drill.
     pub undrilled: bool,
-    /// This drill instead of the one that the seed draws.
+    /// Overrides the drill.
     pub drill: Option<Drill>,
-    /// So many clients fewer; one stays.
+    /// Number of clients to remove. At least one remains.
     pub clients: u32,
-    /// So many watching clients fewer.
+    /// Number of watch clients to remove.
     pub watch_clients: u32,
-    /// The faults with these numbers do not strike.
+    /// Sequence numbers of faults to skip.
     pub faults: BTreeSet<u64>,
 }
 
-/// How the state gets into files.
+/// Checkpoint and segment settings.
 #[derive(Clone, Copy, Debug)]
 pub struct StateMix {
     /// When checkpoints are made.
     pub policy: Policy,
-    /// Size at which a run becomes a file: tiny, so that many are made and copied.
+    /// Segment size. Tiny, so that many segments are written and merged.
     pub segment_bytes: u64,
 }
 
-/// One fault at one place of a short history that is the same each time: for going through all places in turn.
+/// One fault in a short, repeatable history. Tests use it to try every injection point.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Trial {
-    /// What the clients do.
+    /// Seeds the clients' requests.
     pub seed: u64,
-    /// What a power loss leaves of unsynced bytes.
+    /// Decides which unsynced bytes survive a power loss.
     pub luck: u64,
-    /// The disk call (the first has 0) that meets a fault.
+    /// The zero-based disk call to fail, and how.
     pub call: Option<(u64, Fault)>,
-    /// The disk job (the first has 0) that hangs for longer than clients wait.
+    /// The zero-based disk job that hangs past the client timeout.
     pub hanging_job: Option<u64>,
 }
 
 impl Mix {
-    /// Draws the settings of a run.
+    /// Generates a random configuration and applies `options`.
     #[must_use]
-    pub fn draw(random: &mut Random, cut: &Cut) -> Self {
-        let weather = *random.pick(&[Weather::Quiet, Weather::Rough, Weather::Hostile]);
-        let weather = cut.weather.unwrap_or(weather);
+    pub fn draw(random: &mut Random, options: &Cut) -> Self {
+        let intensity = *random.pick(&[Weather::Quiet, Weather::Rough, Weather::Hostile]);
+        let intensity = options.weather.unwrap_or(intensity);
         let members = *random.pick(&[1, 1, 2, 3, 3, 3, 3, 3, 4, 5, 5, 7]);
-        let members = cut.members.unwrap_or(members);
-        let (lost_per_mille, twice_per_mille, travel_micros_max) = match weather {
+        let members = options.members.unwrap_or(members);
+        let (lost_per_mille, twice_per_mille, travel_micros_max) = match intensity {
             Weather::Quiet => (0, 0, 2_000),
             Weather::Rough => (2, 10, 50_000),
             Weather::Hostile => (20, 30, 400_000),
@@ -168,7 +168,7 @@ impl Mix {
             },
             segment_bytes: *files.pick(&[200, 2 << 10, 20 << 10]),
         };
-        let (mut fault_gap_millis, down_millis, job_micros, window) = match weather {
+        let (mut fault_gap_millis, down_millis, job_micros, window) = match intensity {
             Weather::Quiet => ((8_000, 30_000), (50, 500), (50, 400), (64, 1 << 20)),
             Weather::Rough => ((500, 8_000), (10, 3_000), (50, 5_000), (8, 4 << 10)),
             Weather::Hostile => ((20, 2_000), (1, 1_000), (50, 40_000), (2, 700)),
@@ -176,35 +176,35 @@ impl Mix {
         let mut paces = random.split("paces");
         let (compact_step, compact_pause_micros) =
             *paces.pick(&[(1_000, 0), (1_000, 0), (20, 5_000), (3, 20_000)]);
-        if members > 1 && weather == Weather::Hostile {
+        if members > 1 && intensity == Weather::Hostile {
             // An election takes a second or two.
             fault_gap_millis = (200, 4_000);
         }
         let drawn = *random.split("drill").pick(&Drill::ALL);
-        let is_drilled = members > 1 && weather != Weather::Quiet && !cut.undrilled;
-        let drill = is_drilled.then_some(cut.drill.unwrap_or(drawn));
+        let is_drilled = members > 1 && intensity != Weather::Quiet && !options.undrilled;
+        let drill = is_drilled.then_some(options.drill.unwrap_or(drawn));
         let (snapshot_counts, catch_ups): (&[u64], &[u64]) = match drill {
             Some(Drill::Snapshots) => (&[5, 5, 40], &[1, 1, 10]),
             _ => (&[5, 40, 400, 10_000], &[1, 10, 100]),
         };
         let append_bytes_max = match drill {
-            // An entry of a former term must not take the first one of its leader's term with it.
+            // One entry per message, so that old entries replicate without the new term's first entry.
             Some(Drill::Comebacks) => 0,
             _ => *random
                 .split("appends")
                 .pick(&[0, 500, MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX]),
         };
         let is_membership = matches!(drill, Some(Drill::Membership | Drill::Snapshots));
-        let clients = (random.between(2, 6) as u32).saturating_sub(cut.clients);
+        let clients = (random.between(2, 6) as u32).saturating_sub(options.clients);
         let workloads = workloads(&mut random.split("workloads"), clients.max(1));
         let mut quota = random.split("quota");
         let quota_bytes = quota
             .chance(1, 6)
             .then(|| STORE_BASE_BYTES + quota.between(10_000, 60_000));
         Self {
-            weather,
+            weather: intensity,
             members,
-            operates: members > 1 && (random.chance(2, 3) || is_membership) && !cut.operator,
+            operates: members > 1 && (random.chance(2, 3) || is_membership) && !options.operator,
             has_users: random.split("users").chance(1, 6),
             snapshot_count: *random.pick(snapshot_counts),
             catch_up_entries: *random.pick(catch_ups),
@@ -221,7 +221,7 @@ impl Mix {
             travel_micros_max,
             workloads,
             quota_bytes,
-            watch_clients: (random.between(1, 4) as u32).saturating_sub(cut.watch_clients),
+            watch_clients: (random.between(1, 4) as u32).saturating_sub(options.watch_clients),
             think_micros: *random.pick(&[(1_000, 50_000), (1_000, 150_000), (50_000, 400_000)]),
             fault_gap_millis,
             down_millis,
@@ -236,14 +236,14 @@ impl Mix {
             compact_step,
             compact_pause_micros,
             checks_invariants: random.chance(1, 8),
-            length: cut.length,
+            length: options.length,
             drill,
             disturbs: true,
-            left_out: cut.faults.clone(),
+            left_out: options.faults.clone(),
         }
     }
 
-    /// The short history of a [`Trial`]: through several tiny files, a restart and a replay.
+    /// The fixed configuration of a [`Trial`]: several tiny files, a restart and a replay.
     #[must_use]
     pub fn trial() -> Self {
         Self {
@@ -295,7 +295,7 @@ impl Mix {
     }
 }
 
-/// One kind of use has half of the clients, so that they meet; the others do what they like.
+/// About half of the clients share a workload, so that they conflict.
 fn workloads(random: &mut Random, clients: u32) -> Vec<Kind> {
     let theme = *random.pick(&Kind::ALL);
     let kind = |_| match random.chance(1, 2) {

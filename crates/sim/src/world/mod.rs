@@ -1,13 +1,13 @@
-//! Members, their disks, the network between them, clients and an operator in virtual time, moved by one scheduler with
-//! one seed.
+//! A cluster of one to seven members with disks, network, clients and an operator, in virtual time.
 //!
-//! A member is the one that the server runs: the write-ahead log on a disk that fails, [`kvorum_member::core::Core`]
-//! with its router, and the watch hub. The scheduler does one thing at a time and draws which: a machine that has work
-//! takes a step, a disk job runs or is reported, a tick passes, a request or an answer arrives, a client does
-//! something, a fault strikes. All chance comes from the seed, split by purpose, so a run is a function of its seed.
+//! Members run the server's own WAL, [`kvorum_member::core::Core`] and watch hub. A seeded scheduler picks
+//! one action at a time: a state machine step, a disk job, a tick, a message, a client request or a fault.
 //!
-//! What clients did and saw goes into a [`History`]; the checkers judge it when the run is over. What only the world
-//! can see (a log that does not open after a crash, a lease that never ends) is judged here on the spot.
+//! Client-visible behaviour is recorded in a [`History`] and checked after the run. Internal properties, such
+//! as the WAL opening after a crash, are checked immediately.
+//!
+//! Each process start gets a unique boot number. Events carry it, so that they do not reach a restarted
+//! process.
 
 mod agreed;
 mod backup;
@@ -64,26 +64,26 @@ use transfer::{Transfer, TransferId};
 use users::Users;
 use watcher::WatchClient;
 
-/// How often something happened, by its name.
+/// Event counts by name.
 pub type Counts = BTreeMap<&'static str, u64>;
 
-/// One simulated world.
+/// A simulated cluster and its environment.
 pub struct World {
     seed: u64,
     mix: Mix,
     now: Moment,
-    /// What happens later, by its time and then by the order in which it was planned.
+    /// Scheduled events, ordered by time and then by insertion.
     events: BTreeMap<(Moment, u64), Event>,
     planned: u64,
     nodes: Vec<Node>,
-    /// The members that found the cluster.
+    /// The initial members.
     founders: Vec<MemberId>,
-    /// Links that carry nothing until a moment.
+    /// Cut links, and when each heals.
     cuts: BTreeMap<(Place, Place), Moment>,
-    /// Links that are late until a moment, and by how much.
+    /// Lagging links: when the lag ends, and the extra delay.
     lags: BTreeMap<(Place, Place), (Moment, Duration)>,
     drilling: Drilling,
-    /// Snapshots on their way.
+    /// Snapshot transfers in progress.
     transfers: BTreeMap<TransferId, Transfer>,
     transfers_begun: TransferId,
     agreed: Agreed,
@@ -95,9 +95,9 @@ pub struct World {
     streams: u64,
     clients: Vec<Client>,
     watch_clients: Vec<WatchClient>,
-    /// Clients and faults have ended, and everything comes to rest.
+    /// Workloads and fault injection have stopped.
     is_resting: bool,
-    /// Disk jobs begun so far, and the one that is to hang.
+    /// Number of disk jobs started.
     jobs: u64,
     disk_work: (u64, u64),
     hanging_job: Option<u64>,
@@ -109,17 +109,15 @@ pub struct World {
     history: History,
     counts: Counts,
     pairs: Pairs,
-    /// Requests of each kind of use.
     by_workload: Counts,
-    /// When the last message on each link arrives, to know which ones overtake it.
+    /// Latest arrival time on each link, to detect reordering.
     arrivals: BTreeMap<(Place, Place), Moment>,
-    /// Steps of machines so far.
     turns: u64,
     cleaning: Cleaning,
     violations: Vec<Violation>,
 }
 
-/// Something that happens at a point in time. What belongs to a life of the member that is over does nothing.
+/// A scheduled event. Events addressed to a process that has exited are ignored.
 enum Event {
     Tick {
         boot: u64,
@@ -148,39 +146,33 @@ enum Event {
         boot: u64,
         operation: OperationId,
     },
-    /// An answer reaches its client.
     Answer {
         operation: OperationId,
         result: Result<Reply, Refusal>,
     },
-    /// A client waits no longer.
     GiveUp {
         operation: OperationId,
     },
-    /// A watching client does something.
     WatchAct {
         client: usize,
     },
-    /// Something from a watching client reaches the member.
     ToHub {
         boot: u64,
         request: watch::Input,
     },
-    /// A watch message reaches its client.
     Message {
         client: usize,
         message: watch::Message,
     },
-    /// A fault strikes.
     Disturb,
     /// The next fault of a drill.
     Drill,
-    /// A member hears nobody and is heard by nobody for a while.
+    /// Cuts all links of a member.
     CutOff {
         place: Place,
         length: Duration,
     },
-    /// The operator asks a member that led to hand the lead over.
+    /// Ignored unless the member still considers itself the leader.
     HandOver {
         place: Place,
         to: MemberId,
@@ -194,30 +186,25 @@ enum Event {
         place: Place,
         id: MemberId,
     },
-    /// A link that flaps changes its mind.
+    /// Cuts a flapping link again.
     Flap {
         link: (Place, Place),
         left: u32,
     },
-    /// A member starts.
     Start {
         place: Place,
     },
-    /// Somebody makes room on the disk.
+    /// Lifts a disk's capacity limit.
     FreeDisk {
         place: Place,
     },
-    /// The operator does something.
     Operate,
     /// An administrator changes users or permissions.
     Administer,
-    /// Somebody makes room in the store.
     Clean,
-    /// A member loses its power.
     LosePower {
         place: Place,
     },
-    /// The process of a member ends.
     Kill {
         place: Place,
     },
@@ -226,68 +213,68 @@ enum Event {
         to: Place,
         message: Box<Message>,
     },
-    /// A member hears that a message did not go out.
+    /// The transport reports that it could not send a message.
     Unreachable {
         boot: u64,
         peer: MemberId,
     },
-    /// A member hears that a peer has closed its connections.
+    /// The transport reports that a peer closed its connections.
     Closed {
         boot: u64,
         peer: MemberId,
     },
-    /// The next piece of a snapshot reaches a member.
+    /// The next chunk of a snapshot reaches its receiver.
     Piece {
         transfer: TransferId,
     },
-    /// A member goes on with a snapshot that has arrived.
+    /// The receiver takes the next step with a complete snapshot.
     TakeIn {
         transfer: TransferId,
     },
-    /// A member hears that the connection broke on which a snapshot came.
+    /// The receiver of a snapshot notices the broken connection.
     TransferBroken {
         boot: u64,
         transfer: TransferId,
     },
-    /// A member looks whether anything has come of a snapshot.
+    /// The receiver checks whether a transfer has stalled.
     Silence {
         boot: u64,
         transfer: TransferId,
     },
-    /// A member hears what became of a snapshot.
+    /// The sender learns the result of a transfer.
     SnapshotSent {
         boot: u64,
         number: SnapshotNumber,
         received: bool,
     },
-    /// A removed member is told so.
+    /// A member learns from a peer that it was removed.
     TurnedAway {
         place: Place,
     },
 }
 
-/// What the scheduler can do at once.
+/// Work that a member can do immediately.
 #[derive(Clone, Copy, Debug)]
 enum Turn {
     Machine(Machine),
-    /// The hub takes an input.
+    /// The watch hub processes an input.
     Hub,
-    /// The hub reads history for those behind.
+    /// The watch hub reads history for lagging watchers.
     HubPoll,
 }
 
 impl World {
-    /// A world before its first step.
+    /// Creates the simulation for a seed.
     #[must_use]
-    pub fn new(seed: u64, cut: &Cut, keeps_lines: bool) -> Self {
+    pub fn new(seed: u64, options: &Cut, keeps_lines: bool) -> Self {
         let root = Random::new(seed);
-        let mix = Mix::draw(&mut root.split("mix"), cut);
-        let mut world = Self::with(seed, seed, mix, keeps_lines);
+        let config = Mix::draw(&mut root.split("mix"), options);
+        let mut world = Self::with(seed, seed, config, keeps_lines);
         world.plan_disturbance();
         world
     }
 
-    /// The world of a trial.
+    /// Creates the simulation for a single-fault trial.
     #[must_use]
     pub fn of_trial(trial: Trial, keeps_lines: bool) -> Self {
         let mut world = Self::with(trial.seed, trial.luck, Mix::trial(), keeps_lines);
@@ -295,33 +282,33 @@ impl World {
             world.nodes[0].disk.plan(call, fault);
         }
         world.hanging_job = trial.hanging_job;
-        // One death by kill, so that a replay is part of the history.
+        // One kill, so that the history includes a WAL replay.
         world.plan_disturbance();
         world
     }
 
-    /// `luck` decides what members are like and what a power loss leaves.
-    fn with(seed: u64, luck: u64, mix: Mix, keeps_lines: bool) -> Self {
-        let founders: Vec<_> = (1..=u64::from(mix.members)).map(MemberId).collect();
+    /// `crash_seed` decides which unsynced bytes survive a power loss.
+    fn with(seed: u64, crash_seed: u64, config: Mix, keeps_lines: bool) -> Self {
+        let founders: Vec<_> = (1..=u64::from(config.members)).map(MemberId).collect();
         let root = Random::new(seed);
-        let luck = Random::new(luck);
-        let node = |id: &MemberId| Node::new(*id, &root, &luck, false);
+        let crash_seed = Random::new(crash_seed);
+        let node = |id: &MemberId| Node::new(*id, &root, &crash_seed, false);
         let nodes = founders.iter().map(node).collect();
         let mut traffic = root.split("traffic");
         let mut history = History::default();
-        let watch_clients = (0..mix.watch_clients)
+        let watch_clients = (0..config.watch_clients)
             .map(|_| {
-                let storms = mix.disturbs && traffic.chance(1, 6);
+                let storms = config.disturbs && traffic.chance(1, 6);
                 WatchClient::draw(storms, &mut traffic, &mut history)
             })
             .collect();
-        let clients = (0..).zip(&mix.workloads);
-        let clients = clients.map(|(name, kind)| Client::new(name, *kind, mix.value_bytes));
+        let clients = (0..).zip(&config.workloads);
+        let clients = clients.map(|(name, kind)| Client::new(name, *kind, config.value_bytes));
         let mut clients: Vec<Client> = clients.collect();
-        // The last one only does what the world has it do.
-        let mut hand = Client::new(clients.len() as u32, Kind::Registers, mix.value_bytes);
-        hand.acts = false;
-        clients.push(hand);
+        // The last client only sends the simulator's own requests.
+        let mut admin_client = Client::new(clients.len() as u32, Kind::Registers, config.value_bytes);
+        admin_client.acts = false;
+        clients.push(admin_client);
         let mut world = Self {
             seed,
             now: Moment::default(),
@@ -360,7 +347,7 @@ impl World {
             turns: 0,
             cleaning: Cleaning::default(),
             violations: Vec::new(),
-            mix,
+            mix: config,
         };
         world
             .log
@@ -369,50 +356,50 @@ impl World {
         world
     }
 
-    /// Runs to the end: traffic and faults, rest, one more restart, everything read back.
+    /// Runs workloads and faults, then recovery and the final checks.
     pub fn run(&mut self) {
         let end = self.now + self.mix.length;
         self.run_until(end);
         self.rest();
     }
 
-    /// The lines written so far.
+    /// Returns the event log.
     #[must_use]
     pub fn lines(&self) -> &[String] {
         self.log.lines()
     }
 
-    /// Disk calls and disk jobs until clients and faults ended.
+    /// Returns the numbers of disk calls and disk jobs before recovery began.
     #[must_use]
     pub fn disk_work_before_rest(&self) -> (u64, u64) {
         self.disk_work
     }
 
-    /// What clients did and saw.
+    /// Returns the recorded history.
     #[must_use]
     pub fn history(&self) -> &History {
         &self.history
     }
 
-    /// What the world itself found wrong.
+    /// Returns the violations detected during the run.
     #[must_use]
     pub fn violations(&self) -> &[Violation] {
         &self.violations
     }
 
-    /// How often each fault struck while a client of each kind waited for an answer.
+    /// Returns how often each fault hit a pending request of each workload.
     #[must_use]
     pub fn pairs(&self) -> &Pairs {
         &self.pairs
     }
 
-    /// Requests of each kind of use.
+    /// Returns the number of requests sent by each workload.
     #[must_use]
     pub fn by_workload(&self) -> &Counts {
         &self.by_workload
     }
 
-    /// What happened how often.
+    /// Returns all event counts, including those of the disks.
     #[must_use]
     pub fn counts(&self) -> Counts {
         let mut counts = self.counts.clone();
@@ -424,15 +411,15 @@ impl World {
                     "disk calls failed",
                     disk.failed_reads + disk.failed_syncs + disk.failed_writes,
                 ),
-                ("reads of the disk failed", disk.failed_reads),
+                ("disk reads failed", disk.failed_reads),
                 ("syncs failed", disk.failed_syncs),
                 ("writes failed", disk.failed_writes),
-                ("syncs that lied", disk.lies),
+                ("syncs ignored", disk.lies),
                 ("disk calls refused by a full disk", disk.full),
                 ("sectors lost", disk.sectors_lost),
                 ("sectors kept", disk.sectors_kept),
                 ("files torn", disk.files_torn),
-                ("names lost", disk.names_lost),
+                ("directory changes lost", disk.names_lost),
             ];
             for (what, times) in more {
                 *counts.entry(what).or_default() += times;
@@ -442,7 +429,7 @@ impl World {
             ("revisions", self.history.published.len() as u64),
             ("virtual seconds", self.now.0.as_secs()),
             (
-                "watch messages put together from pieces",
+                "fragmented watch messages",
                 self.watch_clients.iter().map(|it| it.assembled).sum(),
             ),
         ];
@@ -454,13 +441,13 @@ impl World {
 
     fn begin(&mut self) {
         match self.nodes.len() {
-            1 => self.count("worlds of one member"),
-            7 => self.count("worlds of seven members"),
+            1 => self.count("single-member clusters"),
+            7 => self.count("seven-member clusters"),
             _ => {}
         }
-        for place in 0..self.nodes.len() {
-            self.nodes[place].is_called = true;
-            self.plan(Duration::ZERO, Event::Start { place });
+        for node_index in 0..self.nodes.len() {
+            self.nodes[node_index].is_called = true;
+            self.plan(Duration::ZERO, Event::Start { place: node_index });
         }
         if self.mix.operates {
             self.plan_operation();
@@ -493,13 +480,13 @@ impl World {
             .first_key_value()
             .is_some_and(|((at, _), _)| *at <= self.now);
         if (!is_due || self.schedule.chance(1, 2))
-            && let Some((place, turn)) = self.pick_turn()
+            && let Some((node_index, task)) = self.pick_turn()
         {
-            // Members work side by side.
+            // Members run in parallel, so a step takes less time in a larger cluster.
             let micros = 60 / self.nodes.len() as u64;
             self.now = self.now + Duration::from_micros(self.schedule.between(1, micros.max(1)));
-            self.stall(place);
-            return self.take_turn(place, turn);
+            self.stall(node_index);
+            return self.take_turn(node_index, task);
         }
         let deadline = self.deadline();
         let next = self.events.first_key_value().map(|((at, _), _)| *at);
@@ -516,7 +503,7 @@ impl World {
         }
     }
 
-    /// When the next thing is due that only time brings.
+    /// Returns the earliest timer deadline of any member, in simulation time.
     fn deadline(&self) -> Option<Moment> {
         let of_node = |node: &Node| {
             let shown = node.process.as_ref().and_then(Process::deadline)?;
@@ -525,24 +512,22 @@ impl World {
         self.nodes.iter().filter_map(of_node).min()
     }
 
-    /// Something that has work at this moment, on any member.
     fn pick_turn(&mut self) -> Option<(Place, Turn)> {
         let count = self.nodes.len();
         let first = self.schedule.below(count as u64) as usize;
-        let mut turns = Vec::new();
+        let mut tasks = Vec::new();
         for step in 0..count {
-            let place = (first + step) % count;
-            self.turns(place, &mut turns);
-            if !turns.is_empty() {
-                return Some((place, *self.schedule.pick(&turns)));
+            let node_index = (first + step) % count;
+            self.turns(node_index, &mut tasks);
+            if !tasks.is_empty() {
+                return Some((node_index, *self.schedule.pick(&tasks)));
             }
         }
         None
     }
 
-    /// What has work at this moment on one member.
-    fn turns(&self, place: Place, turns: &mut Vec<Turn>) {
-        let node = &self.nodes[place];
+    fn turns(&self, node_index: Place, tasks: &mut Vec<Turn>) {
+        let node = &self.nodes[node_index];
         let Some(process) = node
             .process
             .as_ref()
@@ -554,20 +539,20 @@ impl World {
         let ready = process.core.ready(now);
         let waits =
             |machine: &Machine| *machine == Machine::Compaction && process.compacts_at > now;
-        let ready = ready.filter(|machine| !waits(machine) && !self.is_stalled(place, *machine));
-        turns.extend(ready.map(Turn::Machine));
+        let ready = ready.filter(|machine| !waits(machine) && !self.is_stalled(node_index, *machine));
+        tasks.extend(ready.map(Turn::Machine));
         if let Some(hub) = &process.hub {
             let ticks = hub.next_deadline().is_some_and(|deadline| deadline <= now);
             if ticks || !process.hub_inputs.is_empty() {
-                turns.push(Turn::Hub);
+                tasks.push(Turn::Hub);
             }
             if hub.has_work() {
-                turns.push(Turn::HubPoll);
+                tasks.push(Turn::HubPoll);
             }
         }
     }
 
-    /// The member that an event is for, if it takes part in it.
+    /// Returns the member that must be unpaused to handle this event.
     fn taker(&self, event: &Event) -> Option<Place> {
         match event {
             Event::Tick { boot }
@@ -588,7 +573,7 @@ impl World {
     }
 
     fn happen(&mut self, event: Event) {
-        let until = self.taker(&event).map(|place| &self.nodes[place]);
+        let until = self.taker(&event).map(|node_index| &self.nodes[node_index]);
         if let Some(until) = until.map(|node| node.paused_until)
             && until > self.now
         {
@@ -612,31 +597,31 @@ impl World {
             Event::Message { client, message } => self.message(client, &message),
             Event::Disturb => self.disturb(),
             Event::Drill => self.drill(),
-            Event::CutOff { place, length } => self.cut_off(place, length),
+            Event::CutOff { place: node_index, length } => self.cut_off(node_index, length),
             Event::HandOver { .. } | Event::Promote { .. } | Event::Reconfigure { .. }
                 if self.is_resting => {}
-            Event::HandOver { place, to } => {
-                if self.leads(place) {
-                    self.hand_lead_over(place, to);
+            Event::HandOver { place: node_index, to } => {
+                if self.leads(node_index) {
+                    self.hand_lead_over(node_index, to);
                 }
             }
             Event::Reconfigure { id } => self.reconfigure(id),
-            Event::Promote { place, id } => {
-                self.propose_change(place, &Change::Promote(id), "learners promoted");
+            Event::Promote { place: node_index, id } => {
+                self.propose_change(node_index, &Change::Promote(id), "learners promoted");
             }
             Event::Flap { link, left } => self.flap(link, left),
-            Event::Start { place } => self.start(place),
-            Event::FreeDisk { place } => {
-                self.nodes[place].disk.set_capacity(u64::MAX);
+            Event::Start { place: node_index } => self.start(node_index),
+            Event::FreeDisk { place: node_index } => {
+                self.nodes[node_index].disk.set_capacity(u64::MAX);
                 self.log.line(self.now, || {
-                    format!("member {place}: room on the disk again")
+                    format!("member {node_index}: disk space freed")
                 });
             }
             Event::Operate => self.operate(),
             Event::Administer => self.administer(),
             Event::Clean => self.clean(),
-            Event::LosePower { place } => self.cut_power(place),
-            Event::Kill { place } => self.kill_for(place, "killed"),
+            Event::LosePower { place: node_index } => self.cut_power(node_index),
+            Event::Kill { place: node_index } => self.kill_for(node_index, "killed"),
             Event::Deliver { to, message } => self.deliver(to, message),
             Event::Unreachable { boot, peer } => self.tell(boot, Input::Unreachable(peer)),
             Event::Closed { boot, peer } => self.tell(boot, Input::Closed(peer)),
@@ -649,7 +634,7 @@ impl World {
                 number,
                 received,
             } => self.tell(boot, Input::SnapshotSent { number, received }),
-            Event::TurnedAway { place } => self.retire(place),
+            Event::TurnedAway { place: node_index } => self.retire(node_index),
         }
     }
 
@@ -668,13 +653,12 @@ impl World {
         self.events.insert((at, self.planned), event);
     }
 
-    /// The living process of that life.
     fn process_of(&mut self, boot: u64) -> Option<&mut Process> {
-        let place = self.place_of_boot(boot)?;
-        self.nodes[place].process.as_mut()
+        let node_index = self.place_of_boot(boot)?;
+        self.nodes[node_index].process.as_mut()
     }
 
-    /// Where the process of that life runs.
+    /// Returns `None` if that process has exited.
     fn place_of_boot(&self, boot: u64) -> Option<Place> {
         let is_it = |process: &Process| process.boot == boot;
         self.nodes
@@ -682,13 +666,13 @@ impl World {
             .position(|node| node.process.as_ref().is_some_and(is_it))
     }
 
-    fn count(&mut self, what: &'static str) {
-        *self.counts.entry(what).or_default() += 1;
+    fn count(&mut self, name: &'static str) {
+        *self.counts.entry(name).or_default() += 1;
     }
 
-    fn violated(&mut self, property: &'static str, story: String) {
+    fn violated(&mut self, property: &'static str, details: String) {
         self.log
-            .line(self.now, || format!("VIOLATED {property}: {story}"));
-        self.violations.push(Violation { property, story });
+            .line(self.now, || format!("VIOLATED {property}: {details}"));
+        self.violations.push(Violation { property, story: details });
     }
 }

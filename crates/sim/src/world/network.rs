@@ -1,10 +1,10 @@
-//! Messages between members: late, lost, twice, in another order, or cut off.
+//! The peer network, which delays, drops, duplicates and reorders messages.
 //!
-//! A link leads one way. It is cut until a moment, so nothing has to heal it. What a member hears of a broken link is
-//! what its transport would tell it: that a message did not go out, and that a peer has closed its connections.
+//! Links are one-way, and cuts expire by themselves. Members learn only what the real transport reports: a
+//! failed send or a closed connection.
 //!
-//! A proposal is the one message that never travels twice: the transport sends nothing again, and consensus could not
-//! tell a second copy from a second request.
+//! Proposals are never duplicated. The transport never resends them, and consensus could not tell a duplicate
+//! from a new request.
 
 use std::time::Duration;
 
@@ -17,11 +17,10 @@ use super::{Event, World};
 
 /// How many times slower the messages and jobs of a slow member are.
 pub(super) const SLOWNESS: u32 = 40;
-/// A message that travels longer is late.
+/// Messages with a higher latency are counted as delayed.
 const LATE: Duration = Duration::from_millis(5);
 
 impl World {
-    /// Whether nothing gets from one member to another at this moment.
     pub(super) fn is_cut(&self, from: Place, to: Place) -> bool {
         let until = self.cuts.get(&(from, to)).copied();
         until.is_some_and(|until| until > self.now)
@@ -36,7 +35,7 @@ impl World {
         self.nodes.iter().position(|node| node.id == id)
     }
 
-    /// How long a message travels; most are fast.
+    /// Usually short, with a long tail.
     pub(super) fn travel(&mut self, from: Place, to: Place) -> Duration {
         let micros = match self.network.below(40) {
             0 => self.network.between(1_000, self.mix.travel_micros_max),
@@ -44,14 +43,14 @@ impl World {
         };
         let slow = [from, to]
             .iter()
-            .any(|place| self.nodes[*place].slow_until > self.now);
+            .any(|node_index| self.nodes[*node_index].slow_until > self.now);
         Duration::from_micros(micros) * if slow { SLOWNESS } else { 1 } + self.lag(from, to)
     }
 
     pub(super) fn transmit(&mut self, from: Place, message: Box<Message>) {
         let peer = MemberId(message.to());
         let Some(to) = self.place_of(peer) else {
-            return self.violated("messages are for members", format!("{message:?}"));
+            return self.violated("messages are addressed to known members", format!("{message:?}"));
         };
         self.count("messages between members");
         self.watch_election(from, to, &message);
@@ -59,7 +58,7 @@ impl World {
         let is_cut = self.is_cut(from, to);
         if is_cut || is_lost || self.nodes[to].process.is_none() {
             if is_cut {
-                self.count("messages lost by a cut");
+                self.count("messages lost to a partition");
             } else if is_lost {
                 self.struck("messages lost");
             }
@@ -68,26 +67,26 @@ impl World {
         self.watch_comeback(from, to, &message);
         let again = self.mix.twice_per_mille;
         if message.r#type() != MessageType::MsgProp && self.network.chance(again, 1_000) {
-            self.struck("messages sent twice");
+            self.struck("messages duplicated");
             let delay = self.travel(from, to) * 3;
             let message = message.clone();
             self.plan(delay, Event::Deliver { to, message });
         }
         let delay = self.travel(from, to);
         if delay > LATE {
-            self.struck("messages late");
+            self.struck("messages delayed");
         }
         let arrives = self.now + delay;
         let last = self.arrivals.entry((from, to)).or_default();
         if arrives < *last {
-            self.struck("messages that overtake others");
+            self.struck("messages reordered");
         } else {
             *last = arrives;
         }
         self.plan(delay, Event::Deliver { to, message });
     }
 
-    /// The transport tells of a message that did not go out, but not of each.
+    /// Like the real transport, reports only some of the failed sends.
     fn report_unreachable(&mut self, from: Place, peer: MemberId) {
         if !self.network.chance(1, 4) {
             return;
@@ -104,30 +103,30 @@ impl World {
         let Some(process) = &mut self.nodes[to].process else {
             return;
         };
-        // As the transport does: it tells a removed member that it is removed.
+        // Like the real transport, notify a sender that has been removed.
         if process.view.cluster.roster.is_removed(from) {
-            if let Some(place) = self.place_of(from)
-                && !self.is_cut(to, place)
+            if let Some(node_index) = self.place_of(from)
+                && !self.is_cut(to, node_index)
             {
-                self.count("removed members turned away");
-                let delay = self.travel(to, place);
-                self.plan(delay, Event::TurnedAway { place });
+                self.count("removed members rejected by a peer");
+                let delay = self.travel(to, node_index);
+                self.plan(delay, Event::TurnedAway { place: node_index });
             }
             return;
         }
         process.core.input(Input::Message(message));
     }
 
-    /// The connections of a process that ended by itself are closed by its kernel; after a power loss nobody says so.
-    pub(super) fn close_connections(&mut self, of: Place) {
-        self.break_transfers(of);
-        let peer = self.nodes[of].id;
+    /// Notifies peers, as the kernel does when a process exits. Not called after a power loss.
+    pub(super) fn close_connections(&mut self, node_index: Place) {
+        self.break_transfers(node_index);
+        let peer = self.nodes[node_index].id;
         for to in 0..self.nodes.len() {
-            if to == of || self.is_cut(of, to) {
+            if to == node_index || self.is_cut(node_index, to) {
                 continue;
             }
             if let Some(boot) = self.nodes[to].process.as_ref().map(|it| it.boot) {
-                let delay = self.travel(of, to);
+                let delay = self.travel(node_index, to);
                 self.plan(delay, Event::Closed { boot, peer });
             }
         }

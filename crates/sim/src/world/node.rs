@@ -1,4 +1,4 @@
-//! One member in the world: its identity, its disk, its clock and, while it runs, its process.
+//! A member's host: its ID, disk, clock and process.
 
 use std::time::Duration;
 
@@ -8,14 +8,13 @@ use super::process::Process;
 use crate::disk::{Disk, FaultCounts};
 use crate::random::Random;
 
-/// The place of a member in the world; never given to another.
+/// Index into the simulation's nodes. Never reused.
 pub(super) type Place = usize;
 
-/// How far the rate of a member's clock may be off, in millionths.
+/// Maximum clock drift, in parts per million.
 pub const DRIFT_MAX_PPM: u64 = 1_000;
 const MILLION: u128 = 1_000_000;
 
-/// One member.
 pub(super) struct Node {
     pub(super) id: MemberId,
     pub(super) disk: Disk,
@@ -23,29 +22,28 @@ pub(super) struct Node {
     pub(super) clock: Clock,
     /// Whether it joins a cluster that exists, instead of founding one.
     pub(super) joins: bool,
-    /// Whether its first start is behind it or planned.
+    /// Whether its first start has been scheduled.
     pub(super) is_called: bool,
     /// Removed or wiped: it never starts again.
     pub(super) is_gone: bool,
-    /// Until then the process stands still.
     pub(super) paused_until: Moment,
-    /// Until then its disk and its network are slow.
+    /// Disk and network are slow until this time.
     pub(super) slow_until: Moment,
-    /// Until then it applies nothing.
+    /// Apply is stalled until this time.
     pub(super) stalled_until: Moment,
     /// The next disk job hangs for this long.
     pub(super) hang: Option<Duration>,
-    /// What its disk had counted when it was last looked at.
+    /// The disk's fault counts when coverage was last recorded.
     pub(super) noted: FaultCounts,
 }
 
 impl Node {
-    /// `luck` decides what a power loss leaves on the disk, `random` everything else.
-    pub(super) fn new(id: MemberId, random: &Random, luck: &Random, joins: bool) -> Self {
+    /// `crash_random` decides which unsynced bytes survive a power loss.
+    pub(super) fn new(id: MemberId, random: &Random, crash_random: &Random, joins: bool) -> Self {
         let mut random = random.split(&format!("member {}", id.0));
         Self {
             id,
-            disk: Disk::new(luck.split(&format!("disk of member {}", id.0))),
+            disk: Disk::new(crash_random.split(&format!("disk of member {}", id.0))),
             process: None,
             clock: Clock::draw(&mut random),
             joins,
@@ -59,13 +57,13 @@ impl Node {
         }
     }
 
-    /// Whether something keeps it from doing its part at this moment.
+    /// Whether the member is down, paused or slow.
     pub(super) fn is_impaired(&self, now: Moment) -> bool {
         self.process.is_none() || self.paused_until > now || self.slow_until > now
     }
 }
 
-/// A clock that begins anywhere and runs a little too fast or too slow.
+/// A clock with a random offset and drift.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Clock {
     ahead: Duration,
@@ -80,18 +78,16 @@ impl Clock {
         }
     }
 
-    /// Whether it runs too fast or too slow.
     pub(super) fn drifts(&self) -> bool {
         self.parts != MILLION as u64
     }
 
-    /// Somebody puts it ahead.
     pub(super) fn put_ahead(&mut self, by: Duration) {
         self.ahead += by;
     }
 
-    /// It stands still for so long, from now on; whoever reads it must not look before that. Says whether it does:
-    /// a clock that has hardly begun goes on.
+    /// Stops the clock for `length`, during which it must not be read. Returns false, and does nothing, if
+    /// its offset is too small.
     pub(super) fn stand_still(&mut self, length: Duration) -> bool {
         let shown =
             Duration::from_nanos((length.as_nanos() * u128::from(self.parts) / MILLION) as u64);
@@ -100,15 +96,15 @@ impl Clock {
         left.is_some()
     }
 
-    /// What it shows at a moment of the world.
+    /// Converts simulation time to this clock's time.
     pub(super) fn shows(&self, now: Moment) -> Moment {
         let nanos = now.0.as_nanos() * u128::from(self.parts) / MILLION;
         Moment(self.ahead + Duration::from_nanos(nanos as u64))
     }
 
-    /// The moment of the world from which on it shows this.
-    pub(super) fn when(&self, shown: Moment) -> Moment {
-        let nanos = shown.0.saturating_sub(self.ahead).as_nanos() * MILLION;
+    /// Returns the simulation time by which this clock reaches `local`.
+    pub(super) fn when(&self, local: Moment) -> Moment {
+        let nanos = local.0.saturating_sub(self.ahead).as_nanos() * MILLION;
         let nanos = nanos.div_ceil(u128::from(self.parts)) + 1;
         Moment(Duration::from_nanos(
             u64::try_from(nanos).unwrap_or(u64::MAX),

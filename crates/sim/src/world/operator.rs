@@ -1,8 +1,7 @@
-//! Somebody who adds, promotes, removes and replaces members and moves the lead, and asks before each step what the
-//! server asks.
+//! An operator that changes the membership and transfers leadership, subject to the server's safety checks.
 //!
-//! An answer may get lost, so nobody relies on it: from time to time the operator looks at the roster of the member that
-//! has applied the most, starts who is new in it and stops who is no longer.
+//! Responses can be lost, so it periodically reads the membership of the most up-to-date member, starts new
+//! members and stops removed ones.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,34 +17,33 @@ use super::process::{Waiter, described};
 use super::{Drill, Event, World, wire};
 use crate::random::Random;
 
-/// So many members are there at most, those that are gone not counted.
+/// Maximum cluster size.
 const MEMBERS_MAX: usize = 7;
-/// So many members there are in a run at most,
+/// Maximum number of members in a run, including removed ones.
 const NODES_MAX: usize = 14;
-/// and in one with a drill in which members come and go fast.
+/// The same limit for drills that change the membership often.
 const DRILLED_NODES_MAX: usize = 24;
-/// A learner may vote when it has at least so much of the leader's log, in a hundred.
+/// Share of the leader's log that a learner needs before it can be promoted.
 /// Source: etcd 3.7.1 `server/etcdserver/server.go`, `readyPercentThreshold`.
 const READY_PERCENT: u64 = 90;
 
-/// A change that was asked for is made within this time or never: as long as a member holds what it cannot propose, and
-/// a while to commit it.
+/// A requested change applies within this time or never: the time a member may hold a proposal, plus time to
+/// commit it.
 const CHANGE_MAX: Duration = Duration::from_secs(10);
 
-/// What the operator has in mind.
 #[derive(Default)]
 pub(super) struct Operator {
-    /// A member whose disk is lost and that is to be removed.
+    /// A member that lost its disk and must be removed.
     wiped: Option<MemberId>,
-    /// It is removed, and another one is to take its place.
+    /// The wiped member has been removed, but not yet replaced.
     replaces: bool,
-    /// The change that was made last, by what it is counted as.
+    /// Counter name of the last successful change.
     made: Option<&'static str>,
-    /// Until then a voter may still be removed that somebody was asked to remove.
+    /// A requested removal may still apply until this time.
     removes_until: Moment,
 }
 
-/// Changes of the membership by what they are counted as, and what it is called when one is made after another.
+/// Two consecutive membership changes, and the counter name for that sequence.
 const ORDERS: &[(&str, &str, &str)] = &[
     (
         "learners added",
@@ -119,17 +117,17 @@ impl World {
         self.judge_membership();
         // Members that are still reading their logs have no member list, and all of them may be starting.
         let newest = self.newest_roster();
-        let Some(roster) = newest.filter(|roster| roster.voters().next().is_some()) else {
+        let Some(membership) = newest.filter(|membership| membership.voters().next().is_some()) else {
             return;
         };
-        self.reconcile(&roster);
-        self.publish_names(&roster);
-        let Some(place) = self.one_that_serves() else {
+        self.reconcile(&membership);
+        self.publish_names(&membership);
+        let Some(node_index) = self.one_that_serves() else {
             return;
         };
         if let Some(wiped) = self.operator.wiped {
-            match roster.member(wiped) {
-                Some(_) => return self.remove(place, &roster, wiped),
+            match membership.member(wiped) {
+                Some(_) => return self.remove(node_index, &membership, wiped),
                 None => {
                     self.operator.wiped = None;
                     self.operator.replaces = true;
@@ -141,7 +139,7 @@ impl World {
         }
         if self.operator.replaces {
             let is_learner = self.weather.chance(2, 3);
-            if self.add(place, &roster, is_learner) {
+            if self.add(node_index, &membership, is_learner) {
                 self.operator.replaces = false;
                 return self.struck("members wiped and replaced");
             }
@@ -149,55 +147,55 @@ impl World {
         match self.weather.below(10) {
             0..3 => {
                 let is_learner = self.weather.chance(2, 3);
-                self.add(place, &roster, is_learner);
+                self.add(node_index, &membership, is_learner);
             }
-            3..5 => self.promote(place, &roster),
+            3..5 => self.promote(node_index, &membership),
             5 => {
-                let members: Vec<_> = roster.members().map(cluster::Member::id).collect();
+                let members: Vec<_> = membership.members().map(cluster::Member::id).collect();
                 let id = *self.weather.pick(&members);
-                self.remove(place, &roster, id);
+                self.remove(node_index, &membership, id);
             }
-            6 => self.update(place, &roster),
-            7 => self.wipe(&roster),
-            _ => self.move_lead(&roster),
+            6 => self.update(node_index, &membership),
+            7 => self.wipe(&membership),
+            _ => self.move_lead(&membership),
         }
     }
 
-    /// The roster of whoever has applied the most.
+    /// Returns the membership of the member with the highest applied index.
     pub(super) fn newest_roster(&self) -> Option<Roster> {
         let views = self.nodes.iter().filter_map(|node| node.process.as_ref());
         let newest = views.max_by_key(|process| process.view.applied)?;
         Some(newest.view.cluster.roster.clone())
     }
 
-    /// Starts who is new, and stops who was removed and does not know.
-    fn reconcile(&mut self, roster: &Roster) {
-        for place in 0..self.nodes.len() {
-            let node = &self.nodes[place];
-            if roster.member(node.id).is_some() && !node.is_called {
-                self.nodes[place].is_called = true;
+    /// Starts new members, and stops removed ones that are still running.
+    fn reconcile(&mut self, membership: &Roster) {
+        for node_index in 0..self.nodes.len() {
+            let node = &self.nodes[node_index];
+            if membership.member(node.id).is_some() && !node.is_called {
+                self.nodes[node_index].is_called = true;
                 let delay = Duration::from_millis(self.weather.between(1, 500));
-                self.plan(delay, Event::Start { place });
+                self.plan(delay, Event::Start { place: node_index });
             }
-            let forgotten = roster.is_removed(self.nodes[place].id) && self.weather.chance(1, 20);
-            if forgotten || (self.is_resting && roster.is_removed(self.nodes[place].id)) {
-                self.retire(place);
+            let forgotten = membership.is_removed(self.nodes[node_index].id) && self.weather.chance(1, 20);
+            if forgotten || (self.is_resting && membership.is_removed(self.nodes[node_index].id)) {
+                self.retire(node_index);
             }
         }
     }
 
-    /// Members that have started say how they are called, each through itself.
-    fn publish_names(&mut self, roster: &Roster) {
-        let nameless: Vec<MemberId> = roster
+    /// Has each newly started member propose its own name.
+    fn publish_names(&mut self, membership: &Roster) {
+        let nameless: Vec<MemberId> = membership
             .members()
             .filter(|member| !member.is_started())
             .map(cluster::Member::id)
             .collect();
         for id in nameless {
-            let Some(place) = self.place_of(id).filter(|it| self.serving(*it).is_some()) else {
+            let Some(node_index) = self.place_of(id).filter(|it| self.serving(*it).is_some()) else {
                 continue;
             };
-            if let Some(process) = &mut self.nodes[place].process {
+            if let Some(process) = &mut self.nodes[node_index].process {
                 let request = process.next_request();
                 process.proposed.insert(request, Waiter::Operator(None));
                 let data = wire::publish(request.0, id);
@@ -207,16 +205,15 @@ impl World {
         }
     }
 
-    /// A member that takes requests, and is part of the cluster as far as it knows.
     fn one_that_serves(&mut self) -> Option<Place> {
         let serving: Vec<Place> = (0..self.nodes.len())
-            .filter(|place| self.serving(*place).is_some())
+            .filter(|node_index| self.serving(*node_index).is_some())
             .collect();
         (!serving.is_empty()).then(|| *self.weather.pick(&serving))
     }
 
-    pub(super) fn propose_change(&mut self, place: Place, change: &Change, counted: &'static str) {
-        let Some(process) = &mut self.nodes[place].process else {
+    pub(super) fn propose_change(&mut self, node_index: Place, change: &Change, counter: &'static str) {
+        let Some(process) = &mut self.nodes[node_index].process else {
             return;
         };
         let cluster = Arc::clone(&process.view.cluster);
@@ -225,24 +222,24 @@ impl World {
         }
         let id = process.next_request();
         let wire = change.to_wire(id.0, &cluster.roster);
-        process.proposed.insert(id, Waiter::Operator(Some(counted)));
+        process.proposed.insert(id, Waiter::Operator(Some(counter)));
         process.core.input(Input::ProposeConfChange(wire));
         self.log.line(self.now, || {
-            format!("operator asks member {place}: {change:?}")
+            format!("operator asks member {node_index}: {change:?}")
         });
-        self.struck(counted);
+        self.struck(counter);
     }
 
-    /// Says whether it was asked for.
-    pub(super) fn add(&mut self, place: Place, roster: &Roster, is_learner: bool) -> bool {
-        let is_safe = is_learner || cluster::ready_to_add_voter(roster);
+    /// Returns whether the addition was attempted.
+    pub(super) fn add(&mut self, node_index: Place, membership: &Roster, is_learner: bool) -> bool {
+        let is_safe = is_learner || cluster::ready_to_add_voter(membership);
         let pending = self.nodes.iter().any(|node| !node.is_called);
         let nodes_max = match self.mix.drill {
             Some(Drill::Membership | Drill::Snapshots) => DRILLED_NODES_MAX,
             _ => NODES_MAX,
         };
-        let is_full = roster.members().count() >= MEMBERS_MAX || self.nodes.len() >= nodes_max;
-        let one_learner = is_learner && roster.check_learners(2).is_err();
+        let is_full = membership.members().count() >= MEMBERS_MAX || self.nodes.len() >= nodes_max;
+        let one_learner = is_learner && membership.check_learners(2).is_err();
         if !is_safe || pending || is_full || one_learner {
             return false;
         }
@@ -250,16 +247,16 @@ impl World {
         let root = Random::new(self.seed);
         self.nodes.push(Node::new(id, &root, &root, true));
         let change = Change::Add(described(id, is_learner));
-        let counted = match is_learner {
+        let counter = match is_learner {
             true => "learners added",
             false => "voters added",
         };
-        self.propose_change(place, &change, counted);
+        self.propose_change(node_index, &change, counter);
         true
     }
 
-    pub(super) fn promote(&mut self, place: Place, roster: &Roster) {
-        let Some(learner) = roster.members().find(|member| member.is_learner) else {
+    pub(super) fn promote(&mut self, node_index: Place, membership: &Roster) {
+        let Some(learner) = membership.members().find(|member| member.is_learner) else {
             return;
         };
         let id = learner.id();
@@ -275,77 +272,77 @@ impl World {
         let in_sync = own
             .zip(last)
             .is_some_and(|(own, last)| own * 100 >= last * READY_PERCENT);
-        if in_sync && cluster::ready_to_promote(roster, id) {
-            self.propose_change(place, &Change::Promote(id), "learners promoted");
+        if in_sync && cluster::ready_to_promote(membership, id) {
+            self.propose_change(node_index, &Change::Promote(id), "learners promoted");
         }
     }
 
-    pub(super) fn remove(&mut self, place: Place, roster: &Roster, id: MemberId) {
-        let is_learner = roster.member(id).is_some_and(|member| member.is_learner);
-        let enough = roster.voters().count() > 2 && cluster::ready_to_remove_voter(roster, id);
-        if is_learner || (enough && self.may_do_without(roster, id)) {
+    pub(super) fn remove(&mut self, node_index: Place, membership: &Roster, id: MemberId) {
+        let is_learner = membership.member(id).is_some_and(|member| member.is_learner);
+        let enough = membership.voters().count() > 2 && cluster::ready_to_remove_voter(membership, id);
+        if is_learner || (enough && self.may_do_without(membership, id)) {
             self.operator.removes_until = self.now + CHANGE_MAX;
-            self.propose_change(place, &Change::Remove(id), "members removed");
+            self.propose_change(node_index, &Change::Remove(id), "members removed");
         }
     }
 
-    fn update(&mut self, place: Place, roster: &Roster) {
-        let members: Vec<_> = roster.members().collect();
+    fn update(&mut self, node_index: Place, membership: &Roster) {
+        let members: Vec<_> = membership.members().collect();
         let mut member = (*self.weather.pick(&members)).clone();
         member.peer_urls = vec![format!("http://moved-{}:2380", self.planned)];
-        self.propose_change(place, &Change::Update(member), "addresses changed");
+        self.propose_change(node_index, &Change::Update(member), "addresses changed");
     }
 
-    /// A member loses its disk. The rest must be able to go on without it, and one is lost at a time.
-    fn wipe(&mut self, roster: &Roster) {
-        let voters: Vec<_> = roster.voters().map(cluster::Member::id).collect();
+    /// Destroys a voter's disk, provided the others keep a quorum and no other loss or removal is pending.
+    fn wipe(&mut self, membership: &Roster) {
+        let voters: Vec<_> = membership.voters().map(cluster::Member::id).collect();
         let id = *self.weather.pick(&voters);
-        let Some(place) = self.place_of(id) else {
+        let Some(node_index) = self.place_of(id) else {
             return;
         };
         let is_reconfiguring = self.operator.removes_until > self.now;
         let is_one_lost = self.operator.wiped.is_some() || is_reconfiguring;
-        if voters.len() < 3 || !self.may_do_without(roster, id) || is_one_lost {
+        if voters.len() < 3 || !self.may_do_without(membership, id) || is_one_lost {
             return;
         }
         self.operator.wiped = Some(id);
-        let settled = roster.voters().count() == roster.members().count();
-        if self.weather.chance(1, 2) && settled && self.nodes[place].process.is_some() {
-            // What is acknowledged from now on is gone with the power: as good as a lost disk.
-            self.tell_of_fault(place, "has a disk that lies", "disks that lie");
-            self.nodes[place].disk.lie();
+        let settled = membership.voters().count() == membership.members().count();
+        if self.weather.chance(1, 2) && settled && self.nodes[node_index].process.is_some() {
+            // The power loss drops acknowledged writes, which is equivalent to losing the disk.
+            self.tell_of_fault(node_index, "has a disk that ignores syncs", "disks ignoring syncs");
+            self.nodes[node_index].disk.lie();
             let delay = Duration::from_millis(self.weather.between(20, 3_000));
-            return self.plan(delay, Event::LosePower { place });
+            return self.plan(delay, Event::LosePower { place: node_index });
         }
-        self.tell_of_fault(place, "loses its disk", "members wiped");
-        self.nodes[place].is_gone = true;
-        self.kill(place);
+        self.tell_of_fault(node_index, "loses its disk", "members wiped");
+        self.nodes[node_index].is_gone = true;
+        self.kill(node_index);
     }
 
-    /// Whether the voters that run now are a quorum of those that remain, this one taken away.
-    fn may_do_without(&self, roster: &Roster, id: MemberId) -> bool {
-        let remaining = roster.voters().filter(|member| member.id() != id);
+    /// Whether the healthy voters would form a quorum after removing `id`.
+    fn may_do_without(&self, membership: &Roster, id: MemberId) -> bool {
+        let remaining = membership.voters().filter(|member| member.id() != id);
         let (mut running, mut all) = (0, 0);
         for member in remaining {
             all += 1;
-            let place = self.place_of(member.id());
-            let is_up = place.is_some_and(|place| {
-                !self.nodes[place].is_impaired(self.now) && self.knows_that_it_votes(place)
+            let node_index = self.place_of(member.id());
+            let is_up = node_index.is_some_and(|node_index| {
+                !self.nodes[node_index].is_impaired(self.now) && self.knows_that_it_votes(node_index)
             });
             running += usize::from(is_up);
         }
         running > all / 2
     }
 
-    /// A learner that was promoted and has not heard of it does not campaign, whoever needs it.
-    fn knows_that_it_votes(&self, place: Place) -> bool {
-        let node = &self.nodes[place];
+    /// A promoted learner does not campaign until it has applied its promotion.
+    fn knows_that_it_votes(&self, node_index: Place) -> bool {
+        let node = &self.nodes[node_index];
         let process = node.process.as_ref();
         process.is_some_and(|it| it.core.conf_state().voters.contains(&node.id.0))
     }
 
-    fn move_lead(&mut self, roster: &Roster) {
-        let voters: Vec<_> = roster.voters().map(cluster::Member::id).collect();
+    fn move_lead(&mut self, membership: &Roster) {
+        let voters: Vec<_> = membership.voters().map(cluster::Member::id).collect();
         let to = *self.weather.pick(&voters);
         if let Some(leader) = self.leader() {
             self.hand_lead_over(leader, to);
@@ -356,8 +353,8 @@ impl World {
         if let Some(process) = &mut self.nodes[leader].process {
             process.core.input(Input::TransferLeader(to));
             self.log
-                .line(self.now, || format!("operator moves the lead to {to}"));
-            self.struck("leads moved");
+                .line(self.now, || format!("operator transfers leadership to {to}"));
+            self.struck("leadership transfers");
         }
     }
 
@@ -376,7 +373,7 @@ impl World {
             self.operator.made = change;
         }
         self.log
-            .line(self.now, || format!("operator hears {result:?}"));
+            .line(self.now, || format!("operator receives {result:?}"));
         self.count(match result {
             Ok(_) => "membership changes made",
             Err(_) => "membership changes refused",

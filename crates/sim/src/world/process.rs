@@ -1,4 +1,4 @@
-//! The process of the member: the machines as the server wires them, and what its shell keeps beside them.
+//! A member's process: the server's state machines and a simulated shell around them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
@@ -27,63 +27,61 @@ use super::transfer::{Incoming, receiving};
 use super::wire::ELECTION_TIMEOUT;
 use crate::disk::Disk;
 
-/// Where the log lies on the simulated disk.
+/// Path of the WAL on the simulated disk.
 pub const LOG_DIRECTORY: &str = "/wal";
-/// Where the state lies.
+/// Path of the manifest and segments.
 pub const STATE_DIRECTORY: &str = "/state";
 
 const CLUSTER: ClusterId = ClusterId(0xc1);
-/// Each start numbers its requests from here, times the number of the start.
+/// Size of the request ID range of each boot.
 const REQUESTS_PER_BOOT: u64 = 1 << 24;
 
-/// A request of a client: its place in the history.
+/// Index of a client operation in the history.
 pub(super) type OperationId = usize;
 
-/// Who waits for the answer to a proposal.
+/// The party that waits for a proposal's result.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Waiter {
     Client(OperationId),
-    /// The change, by what it is counted as; none for what members say of themselves.
+    /// Counter name of the membership change, or `None` when a member publishes its name.
     Operator(Option<&'static str>),
-    /// An alarm was raised or taken back; counted so.
+    /// Counter name for raising or clearing an alarm.
     Alarm(&'static str),
     /// A change to users or permissions.
     Administrator,
 }
 
-/// One life of the member, from its start to its end.
+/// A running member, from start to exit.
 pub(super) struct Process {
-    /// Which life, counted over all members; the first has 1.
+    /// Boot number, unique across members and starting at 1.
     pub(super) boot: u64,
     member: MemberId,
     pub(super) core: Core,
     executor: Executor<Disk>,
     background: BackgroundExecutor<Disk>,
     state: checkpoint::Executor<Disk>,
-    /// The snapshot that comes in.
+    /// The snapshot being received.
     pub(super) incoming: Option<Incoming>,
     local: Local,
     segment_bytes: u64,
     message_bytes_max: usize,
-    /// From then on a compaction takes its next step.
+    /// Earliest time of the next compaction step.
     pub(super) compacts_at: Moment,
-    /// What waits for the disk, by the number of its lane.
+    /// Queued disk jobs, by lane.
     pub(super) lanes: [Jobs; LANES],
-    /// The watchers; there from the end of the replay on, as clients are let in only then.
+    /// `None` until the WAL is replayed and clients are admitted.
     pub(super) hub: Option<WatchHub>,
-    /// What the hub has been told and has not taken.
     pub(super) hub_inputs: VecDeque<watch::Input>,
-    /// What readers see.
+    /// The view that serves reads.
     pub(super) view: ReadView,
-    /// The newest revision that this life has published.
+    /// The newest revision this process has published.
     pub(super) published: i64,
     /// Requests that wait for their entry to be applied.
     pub(super) proposed: BTreeMap<RequestId, Waiter>,
-    /// Those among them that came before the last snapshot have ids up to here.
     asked_before_snapshot: RequestId,
-    /// Requests whose answers may have gone with the entries that a snapshot stands for.
+    /// Proposals whose responses may be lost because a snapshot replaced their entries.
     pub(super) unanswered: BTreeSet<RequestId>,
-    /// Reads and questions about leases, by token.
+    /// Pending reads and keep-alives.
     pub(super) asked: BTreeMap<u64, OperationId>,
     next_request: u64,
     next_token: u64,
@@ -96,10 +94,9 @@ pub(super) struct Jobs {
     pub(super) busy: bool,
 }
 
-/// Foreground and background of the log, checkpoints, copier.
+/// WAL foreground, WAL background, checkpoints and segment merges.
 pub(super) const LANES: usize = 4;
 
-/// A piece of work for the disk.
 #[derive(Debug)]
 pub(super) enum DiskJob {
     Log(wal::Job),
@@ -121,21 +118,18 @@ impl DiskJob {
     }
 }
 
-/// What came of it.
 #[derive(Debug)]
 pub(super) enum DiskDone {
     Log(JobId),
     State(checkpoint::Done),
 }
 
-/// Why it failed.
 #[derive(Debug)]
 pub(super) enum DiskError {
     Log(#[expect(dead_code, reason = "shown in the event log")] WalError),
     State(#[expect(dead_code, reason = "shown in the event log")] StateError),
 }
 
-/// Why the member did not start.
 #[derive(Debug)]
 pub(super) enum StartError {
     Log(WalError),
@@ -149,31 +143,30 @@ impl From<WalError> for StartError {
     }
 }
 
-/// What a start found on the disk.
+/// Describes the state recovered from disk at startup.
 pub(super) struct Found {
     pub(super) entries: usize,
     /// Where the log is replayed from.
     pub(super) checkpoint: LogIndex,
-    /// Whether a received state takes the place of the own one.
+    /// Whether a received snapshot replaced the member's checkpoint.
     pub(super) adopted: bool,
     /// Whether a torn tail was cut.
     pub(super) repaired: bool,
 }
 
-/// What a start needs to know.
 pub(super) struct Start<'a> {
     pub(super) member: MemberId,
     pub(super) boot: u64,
     pub(super) seed: u64,
     pub(super) mix: &'a Mix,
-    /// The members that found the cluster.
+    /// The initial members.
     pub(super) founders: &'a [MemberId],
-    /// Whether this one joins it later.
+    /// Whether this member joins an existing cluster.
     pub(super) joins: bool,
 }
 
 impl Process {
-    /// Starts a member as the server does: a new log where there is none, else the old one and the state.
+    /// Starts a member like the server does: creates a WAL, or recovers the WAL and checkpoint.
     pub(super) fn start(disk: &Disk, start: &Start<'_>) -> Result<(Self, Found), StartError> {
         let (member, boot) = (start.member, start.boot);
         let state = state_directory(disk)?;
@@ -210,7 +203,7 @@ impl Process {
         config.catch_up_bytes_max = start.mix.catch_up_bytes_max;
         config.apply_credit_bytes = start.mix.apply_credit_bytes;
         config.message_bytes_max = start.mix.append_bytes_max;
-        // A log whose first write was not finished: nothing was promised to anybody.
+        // Term 0 means the first WAL write never finished, so it is safe to start afresh.
         let core = match (recovered.hard_state.term(), start.joins) {
             (0, true) => Core::join(config, log, apply, lease),
             (0, false) => {
@@ -250,7 +243,7 @@ impl Process {
         Ok((process, found))
     }
 
-    /// Lets clients in once the replay is over.
+    /// Admits clients once the WAL is replayed. Returns true if this call did so.
     pub(super) fn open_door(&mut self, seed: u64) -> bool {
         let opens = self.hub.is_none() && self.core.replay().is_none();
         if opens {
@@ -272,13 +265,13 @@ impl Process {
         RequestId(self.next_request)
     }
 
-    /// Gives a snapshot, whose state is durable, to the machines.
+    /// Passes a durable snapshot to the core.
     pub(super) fn hand_over(&mut self, message: Box<raftpb::Message>, state: Box<Apply>) {
         self.asked_before_snapshot = RequestId(self.next_request);
         self.core.input(Input::Snapshot { message, state });
     }
 
-    /// Takes those who proposed something before the last snapshot and have no answer.
+    /// Removes and returns the waiters of proposals made before the last snapshot.
     pub(super) fn take_unanswered(&mut self) -> Vec<Waiter> {
         let later = RequestId(self.asked_before_snapshot.0 + 1);
         let later = self.proposed.split_off(&later);
@@ -308,11 +301,10 @@ impl Process {
         }
     }
 
-    /// Reads a file that was received.
     pub(super) fn take_in(
         &self,
         disk: &Disk,
-        named: LogIndex,
+        snapshot_index: LogIndex,
     ) -> Result<Option<Apply>, ReceiveError> {
         let file = disk.open(&receiving(), OpenMode::Read);
         let file = file.map_err(|source| {
@@ -323,23 +315,22 @@ impl Process {
                 source,
             })
         })?;
-        checkpoint::take_in(&self.state, file, named, self.local, self.segment_bytes)
+        checkpoint::take_in(&self.state, file, snapshot_index, self.local, self.segment_bytes)
     }
 
-    /// Begins to take in files that come for a state; none when it is not needed.
+    /// Returns `None` if the snapshot is not needed.
     pub(super) fn begin_files(
         &self,
-        named: LogIndex,
+        snapshot_index: LogIndex,
     ) -> Result<Option<Receiving<Disk>>, ReceiveError> {
-        Receiving::begin(&self.state, named)
+        Receiving::begin(&self.state, snapshot_index)
     }
 
-    /// Makes a state of files that have come in.
     pub(super) fn finish(&self, files: Receiving<Disk>) -> Result<Apply, ReceiveError> {
         files.finish(self.local)
     }
 
-    /// Makes a received state durable beside the own one.
+    /// Makes a received snapshot durable without replacing the current checkpoint.
     pub(super) fn receive(&self, state: &mut Apply) -> Result<bool, ReceiveError> {
         checkpoint::receive(&self.state, state)
     }
@@ -358,13 +349,12 @@ impl Process {
     }
 }
 
-/// The directory of the state, made when it is not there.
 fn state_directory(disk: &Disk) -> Result<Directory<Disk>, StartError> {
     let path = Path::new(STATE_DIRECTORY);
     let failed = |source| {
         StartError::State(OpenError::State(StateError::Disk {
             file: path.to_owned(),
-            operation: "making it",
+            operation: "creating the directory",
             source,
         }))
     };
@@ -392,7 +382,6 @@ fn open_log(
     wal::create(disk, directory, metadata, options)
 }
 
-/// A member as the roster has it.
 pub(super) fn described(id: MemberId, is_learner: bool) -> cluster::Member {
     cluster::Member::new(id, vec![format!("http://member-{id}:2380")], is_learner)
 }

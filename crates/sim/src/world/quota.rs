@@ -1,5 +1,4 @@
-//! A store that is full, and somebody who makes room in it: everything is deleted, history given up, the size made to
-//! follow, the alarm taken back.
+//! Quota enforcement and recovery: delete all keys, compact, defragment and clear the alarm.
 
 use std::time::Duration;
 
@@ -15,10 +14,9 @@ use super::process::Waiter;
 use super::{Event, World, wire};
 use crate::history::{Keys, Request};
 
-/// The time between two steps of whoever makes room.
+/// Delay between recovery steps.
 const PAUSE: Duration = Duration::from_millis(700);
 
-/// What is done next to make room.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) enum Cleaning {
     #[default]
@@ -28,9 +26,9 @@ pub(super) enum Cleaning {
 }
 
 impl World {
-    /// Whether a member takes a request, by the size of its own store; if not it tells the others.
-    pub(super) fn has_room_for(&mut self, place: Place, payload: &Payload) -> bool {
-        let (Some(bytes), Some(process)) = (self.mix.quota_bytes, &self.nodes[place].process)
+    /// Returns whether the request fits in the member's quota, and raises the alarm if not.
+    pub(super) fn has_room_for(&mut self, node_index: Place, payload: &Payload) -> bool {
+        let (Some(bytes), Some(process)) = (self.mix.quota_bytes, &self.nodes[node_index].process)
         else {
             return true;
         };
@@ -39,8 +37,8 @@ impl World {
             return true;
         }
         if !process.view.cluster.alarms.is_raised(AlarmType::Nospace) {
-            let alarm = quota::alarm(self.nodes[place].id);
-            self.propose_alarm(place, alarm, "quotas reached");
+            let alarm = quota::alarm(self.nodes[node_index].id);
+            self.propose_alarm(node_index, alarm, "quotas reached");
         }
         false
     }
@@ -51,47 +49,46 @@ impl World {
 
     pub(super) fn clean(&mut self) {
         self.plan_cleaning();
-        let full = |place: &Place| {
-            let process = self.nodes[*place].process.as_ref();
+        let full = |node_index: &Place| {
+            let process = self.nodes[*node_index].process.as_ref();
             process.is_some_and(|it| it.view.cluster.alarms.is_raised(AlarmType::Nospace))
         };
-        let mut serving = (0..self.nodes.len()).filter(|place| self.serving(*place).is_some());
-        let Some(place) = serving.find(full) else {
+        let mut serving = (0..self.nodes.len()).filter(|node_index| self.serving(*node_index).is_some());
+        let Some(node_index) = serving.find(full) else {
             return;
         };
-        let hand = self.clients.len() - 1;
-        if self.clients[hand].waits_for.is_some() {
+        let admin_client = self.clients.len() - 1;
+        if self.clients[admin_client].waits_for.is_some() {
             return;
         }
-        let Some(boot) = self.serving(place) else {
+        let Some(boot) = self.serving(node_index) else {
             return;
         };
         self.cleaning = match self.cleaning {
             Cleaning::Delete => {
-                self.send(hand, boot, Request::Delete(Keys::all()));
+                self.send(admin_client, boot, Request::Delete(Keys::all()));
                 Cleaning::Compact
             }
             Cleaning::Compact => {
                 let newest = self.history.published.last_key_value();
                 let revision = newest.map_or(1, |(revision, _)| *revision);
-                self.send(hand, boot, Request::Compact { revision });
+                self.send(admin_client, boot, Request::Compact { revision });
                 Cleaning::Disarm
             }
             Cleaning::Disarm => {
-                self.disarm(place);
+                self.disarm(node_index);
                 Cleaning::Delete
             }
         };
     }
 
-    /// Lets every member's size follow what is in use, and takes the alarms back.
-    fn disarm(&mut self, place: Place) {
+    fn disarm(&mut self, node_index: Place) {
         for node in &mut self.nodes {
             if let Some(process) = &mut node.process {
                 process.core.input(Input::Defragment);
             }
         }
-        let Some(process) = &self.nodes[place].process else {
+        let Some(process) = &self.nodes[node_index].process else {
             return;
         };
         for raised in process.view.cluster.alarms.list(AlarmType::Nospace as i32) {
@@ -100,20 +97,20 @@ impl World {
                 member_id: raised.member_id,
                 alarm: raised.alarm,
             };
-            self.propose_alarm(place, alarm, "quotas cleared");
+            self.propose_alarm(node_index, alarm, "quotas cleared");
         }
     }
 
-    fn propose_alarm(&mut self, place: Place, alarm: AlarmRequest, counted: &'static str) {
-        let Some(process) = &mut self.nodes[place].process else {
+    fn propose_alarm(&mut self, node_index: Place, alarm: AlarmRequest, counter: &'static str) {
+        let Some(process) = &mut self.nodes[node_index].process else {
             return;
         };
         let id = process.next_request();
         let data = wire::entry(id.0, Payload::Alarm(alarm));
-        process.proposed.insert(id, Waiter::Alarm(counted));
+        process.proposed.insert(id, Waiter::Alarm(counter));
         let proposal = Proposal { id, data };
         process.core.input(Input::Propose(vec![proposal]));
         self.log
-            .line(self.now, || format!("member {place} is asked: {counted}"));
+            .line(self.now, || format!("member {node_index} proposes an alarm change: {counter}"));
     }
 }

@@ -1,4 +1,5 @@
-//! A plain model of who may do what at each log index. It follows the agreed log and shares no code with the members.
+//! A reference model of permissions at each log index. It replays the agreed log and shares no code with the
+//! members.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +17,7 @@ use crate::history::Keys;
 
 /// The rights at every index so far, and the verdicts on the writes.
 pub(super) struct RightsHistory {
-    /// By the index from which they hold.
+    /// Keyed by the index at which each version takes effect.
     versions: BTreeMap<LogIndex, Rights>,
     /// Whether each write is allowed. Allowed writes with a lease are missing: the lease's keys may still forbid them.
     pub(super) verdicts: BTreeMap<RequestId, bool>,
@@ -52,7 +53,6 @@ impl RightsHistory {
         newest.expect("there is a version at index 0").1
     }
 
-    /// Takes the next entry of the agreed log.
     pub(super) fn follow(&mut self, entry: &Entry) {
         let request = InternalRaftRequest::decode(entry.data()).unwrap_or_default();
         let (EntryType::EntryNormal, Some(header), Some(payload)) =

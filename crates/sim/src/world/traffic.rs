@@ -1,4 +1,4 @@
-//! Requests, answers and watch messages on their way.
+//! Requests, responses and watch messages between clients and members.
 
 use std::time::Duration;
 
@@ -18,9 +18,8 @@ use super::watcher::Stream;
 use super::{Event, World, client, wire};
 use crate::history::{Outcome, Refusal, Reply, Request};
 
-/// How long a client waits for an answer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
-/// How long a client waits before it tries a member again that is not there.
+/// Delay before a client retries after finding a member down.
 const RETRY: Duration = Duration::from_millis(100);
 
 // Clients that write and read.
@@ -31,7 +30,7 @@ impl World {
         self.plan(delay, Event::Act { client });
     }
 
-    /// A message takes this long; most are fast.
+    /// Usually short, with a long tail.
     fn network_delay(&mut self) -> Duration {
         let micros = match self.traffic.below(20) {
             0 => self.traffic.between(2_000, 200_000),
@@ -55,13 +54,13 @@ impl World {
         self.send(client, boot, request);
     }
 
-    /// The life of this member, if it takes requests now.
-    pub(super) fn serving(&self, place: Place) -> Option<u64> {
-        let process = self.nodes.get(place)?.process.as_ref()?;
+    /// Returns the member's boot number if it accepts requests.
+    pub(super) fn serving(&self, node_index: Place) -> Option<u64> {
+        let process = self.nodes.get(node_index)?.process.as_ref()?;
         process.hub.as_ref().map(|_| process.boot)
     }
 
-    /// A member to talk to next; it may be down.
+    /// The member may be down.
     pub(super) fn any_member(&mut self) -> Place {
         self.traffic.below(self.nodes.len() as u64) as Place
     }
@@ -92,20 +91,20 @@ impl World {
 
     pub(super) fn arrive(&mut self, boot: u64, operation: OperationId, forwarded: bool) {
         let request = self.history.operations[operation].request.clone();
-        let Some(place) = self.place_of_boot(boot) else {
+        let Some(node_index) = self.place_of_boot(boot) else {
             return self.give_up(operation);
         };
-        if !forwarded && matches!(request, Request::KeepAlive { .. }) && !self.leads(place) {
-            return self.forward(place, operation);
+        if !forwarded && matches!(request, Request::KeepAlive { .. }) && !self.leads(node_index) {
+            return self.forward(node_index, operation);
         }
-        let Some(process) = &mut self.nodes[place].process else {
+        let Some(process) = &mut self.nodes[node_index].process else {
             return;
         };
         match &request {
             Request::Range {
                 serializable: true, ..
             } => self.read(boot, operation),
-            // A lone voter needs no round; both ways must be right.
+            // A single voter may skip the read index. Exercise both paths.
             Request::Range { .. }
                 if process.core.status().leadership.alone && operation.is_multiple_of(2) =>
             {
@@ -124,21 +123,20 @@ impl World {
                     id: LeaseId(*lease),
                 });
             }
-            _ => self.arrive_for_the_log(place, operation, &request),
+            _ => self.arrive_for_the_log(node_index, operation, &request),
         }
     }
 
-    pub(super) fn leads(&self, place: Place) -> bool {
-        let process = self.nodes[place].process.as_ref();
+    pub(super) fn leads(&self, node_index: Place) -> bool {
+        let process = self.nodes[node_index].process.as_ref();
         process.is_some_and(|it| it.core.status().leadership.role == Role::Leader)
     }
 
-    /// What only a leader can answer goes to it, as the server's transport does it.
-    fn forward(&mut self, place: Place, operation: OperationId) {
-        let known = self.nodes[place].process.as_ref();
+    fn forward(&mut self, node_index: Place, operation: OperationId) {
+        let known = self.nodes[node_index].process.as_ref();
         let leader = known.map(|process| process.core.status().leadership.leader);
         let to = leader.and_then(|leader| self.place_of(leader));
-        let reached = to.filter(|to| !self.is_cut(place, *to) && !self.is_cut(*to, place));
+        let reached = to.filter(|to| !self.is_cut(node_index, *to) && !self.is_cut(*to, node_index));
         match reached.and_then(|to| self.serving(to)) {
             Some(boot) => {
                 self.count("keep-alives forwarded to a leader");
@@ -156,17 +154,17 @@ impl World {
         }
     }
 
-    fn arrive_for_the_log(&mut self, place: Place, operation: OperationId, request: &Request) {
+    fn arrive_for_the_log(&mut self, node_index: Place, operation: OperationId, request: &Request) {
         let physical = self.traffic.chance(1, 2);
         let proposal = wire::proposal(request, physical);
         if let Ok(payload) = &proposal
-            && !self.has_room_for(place, payload)
+            && !self.has_room_for(node_index, payload)
         {
             let refusal = wire::refusal(&RequestError::NoSpace);
             return self.answer(operation, Err(refusal));
         }
-        let principal = self.principal(place, operation);
-        let Some(process) = &mut self.nodes[place].process else {
+        let principal = self.principal(node_index, operation);
+        let Some(process) = &mut self.nodes[node_index].process else {
             return;
         };
         let id = process.next_request();
@@ -184,15 +182,15 @@ impl World {
         }
     }
 
-    pub(super) fn read_ready(&mut self, place: Place, token: u64) {
-        let Some(process) = &mut self.nodes[place].process else {
+    pub(super) fn read_ready(&mut self, node_index: Place, token: u64) {
+        let Some(process) = &mut self.nodes[node_index].process else {
             return;
         };
         let boot = process.boot;
         let Some(operation) = process.asked.remove(&token) else {
-            return self.violated("one answer for each request", format!("read {token}"));
+            return self.violated("one response per request", format!("read {token}"));
         };
-        // The read runs in a task of its own, on whatever is published then.
+        // In the server, the read runs later in another task, on the view published by then.
         let delay = Duration::from_micros(self.schedule.between(0, 500));
         self.plan(delay, Event::Read { boot, operation });
     }
@@ -208,13 +206,13 @@ impl World {
             return;
         };
         let request = wire::range(keys, *revision, *serializable, *limit);
-        let place = self.place_of_boot(boot);
+        let node_index = self.place_of_boot(boot);
         if let Some(Err(denied)) =
-            place.map(|place| self.authorize_read(place, operation, &request))
+            node_index.map(|node_index| self.authorize_read(node_index, operation, &request))
         {
             return self.answer(operation, Err(wire::refusal(&denied)));
         }
-        let Some(process) = place.and_then(|place| self.nodes[place].process.as_ref()) else {
+        let Some(process) = node_index.and_then(|node_index| self.nodes[node_index].process.as_ref()) else {
             return self.give_up(operation);
         };
         let view = &process.view.keys;
@@ -237,7 +235,7 @@ impl World {
                     }),
                 );
             }
-            Ok(Err(error)) => self.violated("answers decode", error.to_string()),
+            Ok(Err(error)) => self.violated("responses can be decoded", error.to_string()),
             Err(error) => self.answer(operation, Err(wire::refusal(&error))),
         }
     }
@@ -246,12 +244,12 @@ impl World {
         let request = &self.history.operations[operation].request;
         match result.map(|response| wire::reply(request, &response)) {
             Ok(Ok(reply)) => self.answer(operation, Ok(reply)),
-            Ok(Err(story)) => self.violated("answers decode", story),
+            Ok(Err(details)) => self.violated("responses can be decoded", details),
             Err(error) => self.answer(operation, Err(wire::refusal(&error))),
         }
     }
 
-    /// Sends an answer; it reaches its client even if the member dies meanwhile.
+    /// The response is delivered even if the member crashes in the meantime.
     pub(super) fn answer(&mut self, operation: OperationId, result: Result<Reply, Refusal>) {
         let delay = self.network_delay();
         self.plan(delay, Event::Answer { operation, result });
@@ -265,14 +263,14 @@ impl World {
             return;
         }
         self.log.line(now, || {
-            format!("client {client} hears {operation}: {result:?}")
+            format!("client {client} receives {operation}: {result:?}")
         });
         entry.returned = Some(now);
         entry.outcome = match result {
             Ok(reply) => Outcome::Replied(reply),
             Err(refusal) => Outcome::Refused(refusal),
         };
-        let counted = match (&entry.request, &entry.outcome) {
+        let counter = match (&entry.request, &entry.outcome) {
             (_, Outcome::Refused(Refusal::Compacted)) => "reads of compacted revisions",
             (Request::Compact { .. }, Outcome::Replied(_)) => "compactions",
             (Request::Revoke { .. }, Outcome::Replied(_)) => "leases revoked",
@@ -283,8 +281,8 @@ impl World {
         };
         self.clients[client].waits_for = None;
         self.clients[client].learn(&self.history.operations[operation]);
-        self.count(counted);
-        if counted == "refusals" && self.traffic.chance(1, 2) {
+        self.count(counter);
+        if counter == "refusals" && self.traffic.chance(1, 2) {
             self.clients[client].member = self.any_member();
         }
         self.plan_act(client);
@@ -294,11 +292,11 @@ impl World {
         let client = self.history.operations[operation].client as usize;
         if self.clients[client].waits_for == Some(operation) {
             self.log
-                .line(self.now, || format!("client {client} gives {operation} up"));
+                .line(self.now, || format!("client {client} abandons {operation}"));
             self.clients[client].waits_for = None;
             self.clients[client].learn(&self.history.operations[operation]);
             self.clients[client].member = self.any_member();
-            self.count("requests without an answer");
+            self.count("requests without a response");
             self.plan_act(client);
         }
     }
@@ -324,8 +322,8 @@ impl World {
                 };
                 if !self.is_resting && self.traffic.chance(leaves, 12) {
                     self.log
-                        .line(self.now, || format!("watch client {client} leaves"));
-                    self.count("watch streams left");
+                        .line(self.now, || format!("watch client {client} disconnects"));
+                    self.count("watch streams closed by the client");
                     self.post(client, watch::Input::StreamClosed { stream });
                     self.watch_clients[client].stream = None;
                 } else if self.traffic.chance(1, 3) {
@@ -363,7 +361,7 @@ impl World {
     }
 
     fn create(&mut self, client: usize, stream: StreamId, request: WatchCreateRequest) {
-        // The view is the one at the request's arrival.
+        // Placeholder, replaced with the member's view when the request arrives.
         let view = kvorum_mvcc::View::default();
         self.post(
             client,
@@ -376,7 +374,7 @@ impl World {
         );
     }
 
-    /// Sends something on the client's stream, behind what was sent before.
+    /// Requests on one stream arrive in order.
     fn post(&mut self, client: usize, request: watch::Input) {
         let delay = self.network_delay();
         let Some(stream) = &mut self.watch_clients[client].stream else {
@@ -397,7 +395,7 @@ impl World {
         process.hub_inputs.push_back(request);
     }
 
-    /// A message leaves the hub; one for a stream that its client has left leads nowhere.
+    /// Drops the message if the client has closed the stream.
     pub(super) fn send_message(&mut self, message: watch::Message) {
         let delay = self.network_delay();
         let now = self.now;
@@ -433,7 +431,7 @@ impl World {
             watch::MessageKind::Control => "watches confirmed",
             watch::MessageKind::Events => "watch messages",
             watch::MessageKind::Compacted => "watches ended by a compaction",
-            watch::MessageKind::Progress => "watch bookmarks",
+            watch::MessageKind::Progress => "watch progress notifications",
         });
         let gone = OutputAmount {
             messages: 1,
@@ -444,11 +442,11 @@ impl World {
         match self.watch_clients[client].take(&bytes, &mut self.history) {
             Ok(Some(again)) => self.create(client, id, again),
             Ok(None) => {}
-            Err(story) => self.violated("watch messages make sense", story),
+            Err(details) => self.violated("watch messages are valid", details),
         }
     }
 
-    /// Every stream to this life of a member broke.
+    /// Disconnects all watch streams to this process.
     pub(super) fn break_streams(&mut self, boot: u64) {
         let mut broken = 0;
         for client in &mut self.watch_clients {
@@ -463,13 +461,13 @@ impl World {
         *self.counts.entry("watch streams lost").or_default() += broken;
     }
 
-    /// The member ends a stream because there is no leader; the client comes again, to whomever.
+    /// The client later reconnects to a random member.
     pub(super) fn cancel_stream(&mut self, id: StreamId) {
         self.count("watch streams ended without a leader");
         for client in &mut self.watch_clients {
             let asked = client.requires_leader;
             if client.stream.take_if(|stream| stream.id == id).is_some() && !asked {
-                return self.violated("streams that need no leader go on", format!("stream {id}"));
+                return self.violated("only require-leader streams are canceled", format!("stream {id}"));
             }
         }
     }

@@ -1,15 +1,14 @@
-//! The state of a member on its way to a follower that fell behind.
+//! Snapshot transfers to lagging followers.
 //!
-//! As in the server: the sender makes etcd's database file of the state that it held when consensus asked for it, and sends it
-//! piece by piece; the receiver writes the pieces to a file beside its state, reads that when it is whole, makes durable what
-//! it says, and tells its machines. Between these steps everything else goes on, and everything may fail.
+//! As in the server, the sender streams chunks. The receiver writes them to disk, loads the snapshot, makes
+//! it durable and passes it to the core. Other events and faults can happen between these steps.
 //!
-//! Every other transfer carries the files of the state as they are, as between members of ours; the receiver writes them to
-//! files as they come. Some of these arrive with a wrong byte.
+//! Transfers alternate between etcd's database format and our own files. Some of the latter are corrupted in
+//! transit.
 //!
-//! The connection carries bytes in their order or breaks. A cut delays them, a reset ends it for both sides, so does a process
-//! that ends, and after a power loss nobody hears anything: then silence ends it. One transfer comes in at a time; until it has arrived it
-//! gives way to one of its own term or of a later one.
+//! Connections behave like TCP: a partition stalls them, a reset or process exit breaks them, and after a
+//! power loss they time out. A member receives one snapshot at a time. An incomplete transfer is preempted by
+//! one from the same or a later term.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -33,92 +32,86 @@ use crate::disk::{Disk, Fault};
 
 /// Pairs that are sized, and bytes that are encoded, in one step.
 const STEP: usize = 1 << 16;
-/// After so long the sender's kernel tries again to get through.
+/// TCP retransmission interval.
 const RETRANSMISSION: Duration = Duration::from_millis(200);
-/// Longest silence within a transfer, after which the sender or the receiver gives it up.
+/// Either side aborts a transfer that makes no progress for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// After so long a sender whose peer lost its power, with nothing left to send, finds out that nobody is there.
+/// Time until TCP keep-alive tells an idle sender that its peer lost power.
 const KEEPALIVE: Duration = Duration::from_secs(10);
-/// Most pieces of one transfer: a large file travels in larger ones, or a slow link would never be done with it.
+/// Large snapshots use larger chunks, or they would never finish on a slow link.
 const PIECES_MAX: usize = 64;
-/// One connection in so many breaks in the midst of a transfer.
+/// One connection in this many breaks mid-transfer.
 const BREAKS_ONE_IN: u64 = 10;
 
-/// One transfer of files in so many has a wrong byte in it when it arrives.
+/// One transfer of files in this many has a bit flipped.
 const SPOILED_ONE_IN: u64 = 8;
 
-/// One transfer in so many meets a fault that is meant for it.
+/// One transfer in this many gets a targeted fault.
 const STRUCK_ONE_IN: u64 = 3;
 
-/// A transfer by its number.
 pub(super) type TransferId = u64;
 
 /// One transfer, from the sender's side.
 pub(super) struct Transfer {
     from: Place,
     to: Place,
-    /// The sender's life.
+    /// The sender's boot number.
     sender: u64,
-    /// The life of the receiver that the connection leads to.
+    /// The receiver's boot number, once connected.
     receiver: Option<u64>,
-    /// What the sender calls it.
+    /// Identifies the snapshot to the sender's consensus.
     number: SnapshotNumber,
     message: Box<Message>,
     form: Form,
     file: File,
-    /// A byte of it changes on the way.
     is_spoiled: bool,
-    /// Bytes that the receiver has written, and when that was last.
+    /// Bytes the receiver has written.
     sent: usize,
     sent_at: Moment,
-    /// What the sender's state came to.
+    /// Digest of the sender's state.
     digest: Option<Digest>,
-    /// The connection breaks when so much has been sent, in a thousand.
+    /// Progress at which the connection breaks, in thousandths.
     breaks_at: Option<u64>,
 }
 
-/// What the state is sent as.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Form {
     Database,
     Files,
 }
 
-/// The database file is made when its first piece leaves, of the state as it was.
+/// A database is encoded lazily, when its first chunk is sent.
 enum File {
     Sized { state: Backend, layout: Layout },
     Made(Vec<u8>),
 }
 
-/// What a receiver is about.
+/// The receiver's progress with a snapshot.
 pub(super) enum Incoming {
-    /// Pieces come in.
     Coming {
         transfer: TransferId,
         term: Term,
-        /// When it last heard of it.
         heard: Moment,
-        /// What writes them down, where files come in.
+        /// The writer, if the snapshot is sent as files.
         files: Option<Box<Receiving<Disk>>>,
     },
-    /// All is there and is read and made durable.
+    /// Complete, but not yet durable.
     Arrived(Arrived),
-    /// The machines have it.
+    /// Passed to the core.
     Installing,
 }
 
-/// How far a receiver is with what has arrived.
+/// A complete snapshot that is not yet durable.
 pub(super) enum Arrived {
-    /// A database file that nobody has read.
+    /// A database file that is not loaded yet.
     Database,
-    /// Files of which nobody has made a state.
+    /// Files that are not loaded yet.
     Files(Box<Receiving<Disk>>),
-    /// A state that is not durable.
     Read(Box<Apply>),
 }
 
 impl World {
-    /// A snapshot leaves for a peer, and whoever sent it will hear what became of it.
+    /// Starts a transfer. The sender is notified of its result later.
     pub(super) fn send_snapshot(
         &mut self,
         from: Place,
@@ -127,7 +120,7 @@ impl World {
         state: Backend,
     ) {
         let Some(to) = self.place_of(MemberId(message.to())) else {
-            return self.violated("messages are for members", format!("{message:?}"));
+            return self.violated("messages are addressed to known members", format!("{message:?}"));
         };
         let Some(process) = &self.nodes[from].process else {
             return;
@@ -141,19 +134,19 @@ impl World {
             0 => Form::Database,
             _ => Form::Files,
         };
-        let is_spoiled = form == Form::Files
+        let is_corrupted = form == Form::Files
             && !self.is_resting
             && self.mix.weather != Weather::Quiet
             && self.network.chance(1, SPOILED_ONE_IN);
-        let made = match form {
+        let payload = match form {
             Form::Database => size(&state).map(|layout| File::Sized { state, layout }),
             Form::Files => stream(&state).map(File::Made),
         };
-        let mut file = match made {
+        let mut file = match payload {
             Ok(file) => file,
-            Err(error) => return self.violated("a snapshot can be made", error.to_string()),
+            Err(error) => return self.violated("snapshots can be encoded", error.to_string()),
         };
-        if let (true, File::Made(bytes)) = (is_spoiled, &mut file) {
+        if let (true, File::Made(bytes)) = (is_corrupted, &mut file) {
             let at = self.network.below(bytes.len() as u64) as usize;
             bytes[at] ^= 1 << self.network.below(8);
         }
@@ -162,9 +155,9 @@ impl World {
         if form == Form::Files {
             self.count("snapshots sent as files");
         }
-        let beside = |it: &Transfer| (it.sender, it.to) == (sender, to);
-        if self.transfers.values().any(beside) {
-            self.count("snapshots sent beside another one to the same member");
+        let is_concurrent = |it: &Transfer| (it.sender, it.to) == (sender, to);
+        if self.transfers.values().any(is_concurrent) {
+            self.count("concurrent snapshots to the same member");
         }
         self.log.line(self.now, || {
             format!("member {from} sends snapshot {id} at {index} to member {to}, {bytes} bytes")
@@ -179,7 +172,7 @@ impl World {
             message,
             form,
             file,
-            is_spoiled,
+            is_spoiled: is_corrupted,
             sent: 0,
             sent_at: self.now,
             digest,
@@ -190,12 +183,10 @@ impl World {
         self.plan(delay, Event::Piece { transfer: id });
     }
 
-    /// Who takes part in a transfer and stands still meanwhile.
     pub(super) fn receiver_of(&self, id: TransferId) -> Option<Place> {
         self.transfers.get(&id).map(|transfer| transfer.to)
     }
 
-    /// The next piece is on its way.
     pub(super) fn piece(&mut self, id: TransferId) {
         let Some(transfer) = self.transfers.get(&id) else {
             return;
@@ -204,7 +195,7 @@ impl World {
         let (sent, sent_at) = (transfer.sent as u64, transfer.sent_at);
         let breaks_at = transfer.breaks_at;
         if self.place_of_boot(transfer.sender).is_none() {
-            // Its power is gone, and the receiver waits.
+            // The sender lost power, so the receiver has to time out.
             self.transfers.remove(&id);
             return;
         }
@@ -212,33 +203,33 @@ impl World {
         if paused_until > self.now {
             return self.plan_at(paused_until, Event::Piece { transfer: id });
         }
-        let there = self.nodes[to].process.as_ref().map(|process| process.boot);
-        let waits_for_power = receiver.is_some() && there.is_none() && !self.nodes[to].is_gone;
+        let receiver_boot = self.nodes[to].process.as_ref().map(|process| process.boot);
+        let waits_for_power = receiver.is_some() && receiver_boot.is_none() && !self.nodes[to].is_gone;
         let is_cut = self.is_cut(from, to) || self.is_cut(to, from);
         if waits_for_power || (is_cut && receiver.is_some()) {
             if self.now.since(sent_at) < SILENCE_MAX {
                 return self.plan(RETRANSMISSION, Event::Piece { transfer: id });
             }
-            self.struck("snapshots given up in silence");
+            self.struck("snapshots timed out");
             return self.end_transfer(id, false);
         }
-        let leads_nowhere =
-            is_cut || there.is_none() || receiver.is_some_and(|it| there != Some(it));
+        let is_unreachable =
+            is_cut || receiver_boot.is_none() || receiver.is_some_and(|it| receiver_boot != Some(it));
         let length = self.transfers[&id].file.length();
         let breaks = breaks_at.is_some_and(|at| sent * 1_000 >= at * length);
-        if leads_nowhere || breaks {
+        if is_unreachable || breaks {
             self.struck("snapshots lost");
             return self.break_transfer(id);
         }
         match receiver {
-            None if !self.claim(id, there) => self.end_transfer(id, false),
+            None if !self.claim(id, receiver_boot) => self.end_transfer(id, false),
             _ => self.write_piece(id),
         }
     }
 
-    /// The receiver takes a transfer in, if its place is free or the one that has it gives way.
+    /// Accepts the transfer if no other is in progress, or if the other can be preempted.
     fn claim(&mut self, id: TransferId, boot: Option<u64>) -> bool {
-        let transfer = self.transfers.get_mut(&id).expect("the caller has it");
+        let transfer = self.transfers.get_mut(&id).expect("the caller checked that the transfer exists");
         transfer.receiver = boot;
         let (from, to) = (transfer.from, transfer.to);
         let term = Term(transfer.message.term());
@@ -252,10 +243,10 @@ impl World {
         let before = match &process.incoming {
             None => None,
             Some(Incoming::Coming {
-                transfer, term: of, ..
-            }) if *of <= term => Some(*transfer),
+                transfer, term: current_term, ..
+            }) if *current_term <= term => Some(*transfer),
             Some(_) => {
-                self.count("snapshots refused while another came in");
+                self.count("snapshots rejected by a busy receiver");
                 return false;
             }
         };
@@ -274,16 +265,16 @@ impl World {
         self.plan(SILENCE_MAX, Event::Silence { boot, transfer: id });
         if let Some(before) = before {
             self.log.line(self.now, || {
-                format!("member {to}: snapshot {before} gives way to {id}")
+                format!("member {to}: snapshot {before} is preempted by {id}")
             });
-            self.struck("snapshots that give way to another");
+            self.struck("snapshots preempted");
             self.end_transfer(before, false);
         }
         self.disturb_transfer(from, to);
         true
     }
 
-    /// A fault of its own for a part of the transfers, which would be over before one comes by chance.
+    /// Transfers are too short for random faults to hit them often.
     fn disturb_transfer(&mut self, from: Place, to: Place) {
         let spared = self.is_resting || self.mix.weather == Weather::Quiet;
         if spared || !self.weather.chance(1, STRUCK_ONE_IN) {
@@ -292,31 +283,31 @@ impl World {
         let faults = [Fault::CrashBefore, Fault::CrashAfter, Fault::Fail];
         let (fault, call) = (*self.weather.pick(&faults), self.weather.below(60));
         let delay = Duration::from_micros(self.weather.between(100, 20_000));
-        let place = if self.weather.chance(1, 3) { from } else { to };
-        if !self.strikes(place) {
+        let node_index = if self.weather.chance(1, 3) { from } else { to };
+        if !self.strikes(node_index) {
             return;
         }
         match self.weather.below(4) {
             3 => {
                 let until = self.now + Duration::from_millis(self.weather.between(2_000, 9_000));
-                self.tell_of_fault(to, "is cut off in the midst of a transfer", "partitions");
+                self.tell_of_fault(to, "is cut off during a snapshot transfer", "partitions");
                 self.cut(from, to, until);
                 self.cut(to, from, until);
             }
-            0 => self.plan(delay, Event::Kill { place }),
-            1 => self.plan(delay, Event::LosePower { place }),
-            _ => self.plan_fault(place, self.nodes[place].disk.calls() + call, fault),
+            0 => self.plan(delay, Event::Kill { place: node_index }),
+            1 => self.plan(delay, Event::LosePower { place: node_index }),
+            _ => self.plan_fault(node_index, self.nodes[node_index].disk.calls() + call, fault),
         }
     }
 
     fn write_piece(&mut self, id: TransferId) {
         let bytes_max = self.mix.piece_bytes as usize;
-        let transfer = self.transfers.get_mut(&id).expect("the caller has it");
+        let transfer = self.transfers.get_mut(&id).expect("the caller checked that the transfer exists");
         let (from, to, offset) = (transfer.from, transfer.to, transfer.sent);
-        let (form, named) = (transfer.form, transfer.named());
+        let (form, snapshot_index) = (transfer.form, transfer.named());
         let file = match transfer.make() {
             Ok(file) => file,
-            Err(error) => return self.violated("a snapshot can be made", error.to_string()),
+            Err(error) => return self.violated("snapshots can be encoded", error.to_string()),
         };
         let bytes_max = bytes_max.max(file.len().div_ceil(PIECES_MAX));
         let end = file.len().min(offset + bytes_max);
@@ -329,7 +320,7 @@ impl World {
                 let process = node.process.as_mut();
                 let begins = offset == 0;
                 process.map_or(Ok(()), |it| {
-                    it.write_files(named, begins, &file[offset..end])
+                    it.write_files(snapshot_index, begins, &file[offset..end])
                 })
             }
         };
@@ -365,57 +356,56 @@ impl World {
         }
     }
 
-    /// What came is as old as what the receiver has.
+    /// The snapshot is no newer than the receiver's state.
     fn came_too_late(&mut self, id: TransferId) {
-        self.count("snapshots that came too late");
+        self.count("stale snapshots");
         self.drop_incoming(self.transfers[&id].to);
         self.end_transfer(id, true);
     }
 
-    /// The receiver goes on with what it has.
     fn plan_receiver(&mut self, transfer: TransferId) {
         let (low, high) = self.mix.job_micros;
         let delay = Duration::from_micros(self.schedule.between(low, high));
         self.plan(delay, Event::TakeIn { transfer });
     }
 
-    /// The receiver reads the file, and in a later step makes durable what it says.
+    /// Loads the snapshot on the first call, and persists it on the second.
     pub(super) fn take_in(&mut self, id: TransferId) {
         let Some(transfer) = self.transfers.get(&id) else {
             return;
         };
         let (to, digest) = (transfer.to, transfer.digest);
-        let named = transfer.named();
+        let snapshot_index = transfer.named();
         let node = &mut self.nodes[to];
         let Some(process) = node.process.as_mut() else {
             return;
         };
         let reads_failed = node.disk.counts().failed_reads;
-        let taken = match process.incoming.take() {
+        let loaded = match process.incoming.take() {
             Some(Incoming::Arrived(Arrived::Read(state))) => return self.receive(id, state),
             Some(Incoming::Arrived(Arrived::Files(files))) => process.finish(*files).map(Some),
             other => {
                 process.incoming = other;
-                process.take_in(&node.disk, named)
+                process.take_in(&node.disk, snapshot_index)
             }
         };
-        match taken {
+        match loaded {
             Ok(None) => self.came_too_late(id),
             Ok(Some(_)) if self.transfers[&id].is_spoiled => {
-                let story = format!("member {to} took snapshot {id}");
-                self.violated("a snapshot with a wrong byte is refused", story);
+                let details = format!("member {to} accepted snapshot {id}");
+                self.violated("corrupted snapshots are rejected", details);
             }
             Ok(Some(state)) if digest.is_some_and(|sent| sent != state.digest()) => {
-                let story = format!("member {to} read another state at {named:?}");
-                self.violated("a snapshot is what its sender held", story);
+                let details = format!("member {to} loaded a different state at {snapshot_index:?}");
+                self.violated("snapshots match the sender's state", details);
             }
             Ok(Some(state)) => {
                 process.incoming = Some(Incoming::Arrived(Arrived::Read(Box::new(state))));
                 self.plan_receiver(id);
             }
             Err(error) => {
-                let is_sound = node.disk.counts().failed_reads == reads_failed;
-                self.not_received(id, &error, is_sound);
+                let disk_is_healthy = node.disk.counts().failed_reads == reads_failed;
+                self.not_received(id, &error, disk_is_healthy);
             }
         }
     }
@@ -433,7 +423,7 @@ impl World {
                     process.hand_over(message, state);
                     self.drill_install(to);
                 } else {
-                    self.count("snapshots that came too late");
+                    self.count("stale snapshots");
                 }
                 self.clear_away(to);
                 self.end_transfer(id, true);
@@ -442,71 +432,68 @@ impl World {
         }
     }
 
-    /// A whole file was not taken: the disk must be at fault.
-    fn not_received(&mut self, id: TransferId, error: &ReceiveError, is_sound: bool) {
+    /// Reports a violation unless an injected fault explains the error.
+    fn not_received(&mut self, id: TransferId, error: &ReceiveError, disk_is_healthy: bool) {
         let to = self.transfers[&id].to;
         match error {
             _ if self.nodes[to].disk.is_crashed() => self.lose_power(to),
             ReceiveError::State(_) => self.stopped_by_disk(to),
             error if self.transfers[&id].is_spoiled => {
-                self.struck("snapshots with a wrong byte");
+                self.struck("snapshots corrupted");
                 self.refuse(id, &error.to_string());
             }
             ReceiveError::Stream(StreamError::Write(_)) => self.refuse(id, &error.to_string()),
-            error if is_sound => {
-                let story = format!("member {to}: {error}");
-                self.violated("a snapshot that arrived can be read", story);
+            error if disk_is_healthy => {
+                let details = format!("member {to}: {error}");
+                self.violated("a snapshot that arrived can be read", details);
             }
             error => self.refuse(id, &error.to_string()),
         }
     }
 
-    /// The receiver says no and forgets what it has.
     fn refuse(&mut self, id: TransferId, why: &str) {
         let to = self.transfers[&id].to;
         self.log.line(self.now, || {
             format!("member {to} refuses snapshot {id}: {why}")
         });
         self.note_disk(to);
-        self.count("snapshots that were refused");
+        self.count("snapshots rejected");
         self.end_transfer(id, false);
         self.drop_incoming(to);
     }
 
-    fn stopped_by_disk(&mut self, place: Place) {
-        self.note_disk(place);
+    fn stopped_by_disk(&mut self, node_index: Place) {
+        self.note_disk(node_index);
         self.count("processes stopped by a failed job");
-        self.kill(place);
+        self.kill(node_index);
     }
 
-    /// The receiver gives up what comes in.
-    fn drop_incoming(&mut self, place: Place) {
-        let process = self.nodes[place].process.as_mut();
+    fn drop_incoming(&mut self, node_index: Place) {
+        let process = self.nodes[node_index].process.as_mut();
         if let Some(Incoming::Coming {
             files: Some(files), ..
         }) = process.and_then(|process| process.incoming.take())
             && files.give_up().is_err()
         {
-            if self.nodes[place].disk.is_crashed() {
-                self.lose_power(place);
+            if self.nodes[node_index].disk.is_crashed() {
+                self.lose_power(node_index);
             } else {
-                self.stopped_by_disk(place);
+                self.stopped_by_disk(node_index);
             }
             return;
         }
-        self.clear_away(place);
+        self.clear_away(node_index);
     }
 
-    /// Removes what was received.
-    fn clear_away(&mut self, place: Place) {
-        // As in the server: it may fail, and nothing depends on it.
-        let _ = self.nodes[place].disk.remove(&receiving());
-        if self.nodes[place].disk.is_crashed() {
-            self.lose_power(place);
+    fn clear_away(&mut self, node_index: Place) {
+        // Best effort, as in the server.
+        let _ = self.nodes[node_index].disk.remove(&receiving());
+        if self.nodes[node_index].disk.is_crashed() {
+            self.lose_power(node_index);
         }
     }
 
-    /// The sender hears how it ended.
+    /// Reports the result to the sender.
     fn end_transfer(&mut self, id: TransferId, received: bool) {
         let Some(transfer) = self.transfers.remove(&id) else {
             return;
@@ -524,7 +511,7 @@ impl World {
         );
     }
 
-    /// The connection breaks: both sides hear of it, if they are there.
+    /// Breaks the connection and notifies both sides.
     fn break_transfer(&mut self, id: TransferId) {
         let Some(transfer) = self.transfers.get(&id) else {
             return;
@@ -537,19 +524,17 @@ impl World {
         }
     }
 
-    /// The receiver hears that the connection broke.
     pub(super) fn transfer_broken(&mut self, boot: u64, id: TransferId) {
-        let Some(place) = self.place_of_boot(boot) else {
+        let Some(node_index) = self.place_of_boot(boot) else {
             return;
         };
-        if let Some(process) = &self.nodes[place].process
+        if let Some(process) = &self.nodes[node_index].process
             && matches!(process.incoming, Some(Incoming::Coming { transfer, .. }) if transfer == id)
         {
-            self.drop_incoming(place);
+            self.drop_incoming(node_index);
         }
     }
 
-    /// The receiver looks whether anything has come.
     pub(super) fn silence(&mut self, boot: u64, id: TransferId) {
         let process = self.process_of(boot);
         let Some(Incoming::Coming {
@@ -565,14 +550,14 @@ impl World {
         if until > self.now {
             return self.plan_at(until, Event::Silence { boot, transfer: id });
         }
-        self.struck("snapshots given up in silence");
+        self.struck("snapshots timed out");
         self.transfer_broken(boot, id);
         self.end_transfer(id, false);
     }
 
-    /// All connections of a process break. What has arrived goes its way.
-    pub(super) fn break_transfers(&mut self, of: Place) {
-        let mut broken = self.transfers_of(of);
+    /// Breaks a member's incomplete transfers. Complete snapshots are still installed.
+    pub(super) fn break_transfers(&mut self, node_index: Place) {
+        let mut broken = self.transfers_of(node_index);
         broken.retain(|id| !self.has_arrived(*id));
         for id in broken {
             self.struck("snapshots lost");
@@ -580,12 +565,13 @@ impl World {
         }
     }
 
-    /// A member has died: who has sent everything to it and waits for its answer finds out, late when nobody says so.
-    pub(super) fn forget_transfers(&mut self, of: Place, is_told: bool) {
-        let delay = if is_told { Duration::ZERO } else { KEEPALIVE };
-        for id in self.transfers_of(of) {
+    /// Fails the complete transfers to a crashed member. Without a connection reset, senders only notice
+    /// through TCP keep-alive.
+    pub(super) fn forget_transfers(&mut self, node_index: Place, is_reset: bool) {
+        let delay = if is_reset { Duration::ZERO } else { KEEPALIVE };
+        for id in self.transfers_of(node_index) {
             let transfer = &self.transfers[&id];
-            if transfer.to == of && self.has_arrived(id) {
+            if transfer.to == node_index && self.has_arrived(id) {
                 let (boot, number) = (transfer.sender, transfer.number);
                 self.transfers.remove(&id);
                 let received = false;
@@ -601,17 +587,16 @@ impl World {
         }
     }
 
-    /// Whether a member sends a snapshot at this moment.
     pub(super) fn sends_a_snapshot(&self, boot: u64) -> bool {
         let mut transfers = self.transfers.values();
         transfers.any(|transfer| transfer.sender == boot && transfer.sent > 0)
     }
 
-    fn transfers_of(&self, place: Place) -> Vec<TransferId> {
-        let of = |transfer: &Transfer| transfer.from == place || transfer.to == place;
+    fn transfers_of(&self, node_index: Place) -> Vec<TransferId> {
+        let is_involved = |transfer: &Transfer| transfer.from == node_index || transfer.to == node_index;
         let transfers = self.transfers.iter();
         transfers
-            .filter(|(_, transfer)| of(transfer))
+            .filter(|(_, transfer)| is_involved(transfer))
             .map(|(id, _)| *id)
             .collect()
     }
@@ -621,20 +606,18 @@ impl World {
         matches!(&transfer.file, File::Made(bytes) if bytes.len() == transfer.sent)
     }
 
-    /// How long nothing gets through.
     fn cut_for(&self, from: Place, to: Place) -> Duration {
         let until = self.cuts.get(&(from, to)).copied().unwrap_or_default();
         until.since(self.now)
     }
 }
 
-/// Why a piece was not written.
 pub(super) enum Unwritten {
-    /// The receiver has something as new.
+    /// The receiver's state is at least as new.
     NotNeeded,
-    /// The receiver found it wrong, or its disk failed.
+    /// The chunk is invalid, or the receiver's disk failed.
     Failed(ReceiveError),
-    /// The disk did not take it, and nothing depends on that.
+    /// Writing the database file failed, which is not fatal.
     Refused(String),
 }
 
@@ -648,15 +631,14 @@ impl File {
 }
 
 impl Process {
-    /// Writes down the next bytes of files that come in.
     fn write_files(
         &mut self,
-        named: LogIndex,
+        snapshot_index: LogIndex,
         begins: bool,
         bytes: &[u8],
     ) -> Result<(), Unwritten> {
         let begun = if begins {
-            Some(self.begin_files(named).map_err(Unwritten::Failed)?)
+            Some(self.begin_files(snapshot_index).map_err(Unwritten::Failed)?)
         } else {
             None
         };
@@ -670,7 +652,6 @@ impl Process {
         files.map_or(Ok(()), |it| it.input(bytes).map_err(Unwritten::Failed))
     }
 
-    /// Everything has come in.
     fn has_arrived(&mut self) {
         let files = match self.incoming.take() {
             Some(Incoming::Coming { files, .. }) => files,
@@ -682,14 +663,13 @@ impl Process {
 }
 
 impl Transfer {
-    /// The entry at which the state stands.
     fn named(&self) -> LogIndex {
         let metadata = self.message.snapshot.as_ref();
         let metadata = metadata.and_then(|snapshot| snapshot.metadata.clone());
         LogIndex(metadata.unwrap_or_default().index())
     }
 
-    /// The file, made when it is needed first.
+    /// Encodes the snapshot on first use.
     fn make(&mut self) -> Result<&[u8], BackendError> {
         if let File::Sized { state, layout } = &self.file {
             self.file = File::Made(encode(state, *layout)?);
@@ -727,7 +707,6 @@ fn encode(state: &Backend, layout: Layout) -> Result<Vec<u8>, BackendError> {
     Ok(bytes)
 }
 
-/// The file that a snapshot is received into.
 pub(super) fn receiving() -> PathBuf {
     Path::new(STATE_DIRECTORY).join(RECEIVING_NAME)
 }

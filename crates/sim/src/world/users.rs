@@ -22,7 +22,7 @@ use super::{Event, World, wire};
 use crate::history::Change;
 use crate::random::Random;
 
-const PROPERTY: &str = "access follows the rights at each log index";
+const PROPERTY: &str = "access matches the permissions at each log index";
 const USERS: [&str; 2] = ["ann", "bob"];
 const ROLES: [&str; 2] = ["red", "blue"];
 /// Ranges that touch, overlap, and split the keys of some workloads.
@@ -109,9 +109,9 @@ impl World {
         }
         let pause = Duration::from_millis(self.users.random.between(10, 1_000));
         self.plan(pause, Event::Administer);
-        let place = self.users.random.below(self.nodes.len() as u64) as Place;
-        let is_serving = self.serving(place).is_some();
-        let Some(process) = self.nodes[place].process.as_mut().filter(|_| is_serving) else {
+        let node_index = self.users.random.below(self.nodes.len() as u64) as Place;
+        let is_serving = self.serving(node_index).is_some();
+        let Some(process) = self.nodes[node_index].process.as_mut().filter(|_| is_serving) else {
             return;
         };
         let is_impostor = self.users.random.chance(1, 10);
@@ -119,7 +119,7 @@ impl World {
         for change in self.users.draw_changes() {
             let id = process.next_request();
             self.log.line(self.now, || {
-                format!("member {place}: {} proposes {change:?}", principal.name)
+                format!("member {node_index}: {} proposes {change:?}", principal.name)
             });
             let data = wire::entry_with(principal.to_header(id), change);
             process.proposed.insert(id, Waiter::Administrator);
@@ -130,9 +130,9 @@ impl World {
     }
 
     /// The user of a request, as the member at `place` identifies it. The world's own requests come from root.
-    pub(super) fn principal(&self, place: Place, operation: OperationId) -> Principal<'static> {
+    pub(super) fn principal(&self, node_index: Place, operation: OperationId) -> Principal<'static> {
         let client = self.history.operations[operation].client as usize;
-        match self.nodes[place]
+        match self.nodes[node_index]
             .process
             .as_ref()
             .filter(|_| self.mix.has_users)
@@ -149,21 +149,21 @@ impl World {
     /// Checks a read as the server does, and compares the verdict with the model's.
     pub(super) fn authorize_read(
         &mut self,
-        place: Place,
+        node_index: Place,
         operation: OperationId,
         range: &pb::RangeRequest,
     ) -> Result<(), RequestError> {
-        let Some(process) = &self.nodes[place].process else {
+        let Some(process) = &self.nodes[node_index].process else {
             return Ok(());
         };
-        let (view, principal) = (&process.view, self.principal(place, operation));
+        let (view, principal) = (&process.view, self.principal(node_index, operation));
         let access = view.cluster.auth.access(principal);
         let verdict = access.check_read(&range.key, &range.range_end);
         let rights = self.users.rights.at(view.applied);
         let keys = rights::keys(&range.key, &range.range_end);
         if verdict.is_ok() != rights.allow(&principal.to_header(RequestId(0)), Type::Read, &keys) {
-            let story = format!("member {place}: {principal:?} reads {keys:?}: {verdict:?}");
-            self.violated(PROPERTY, story);
+            let details = format!("member {node_index}: {principal:?} reads {keys:?}: {verdict:?}");
+            self.violated(PROPERTY, details);
         } else if verdict.is_err() {
             self.count("reads denied");
         } else if rights.enabled && !rights.is_root(principal.name) {
@@ -203,8 +203,8 @@ impl World {
     }
 
     /// A member has made exactly the changes to users that the model has made.
-    pub(super) fn judge_auth_status(&mut self, place: Place) {
-        let Some(process) = &self.nodes[place].process else {
+    pub(super) fn judge_auth_status(&mut self, node_index: Place) {
+        let Some(process) = &self.nodes[node_index].process else {
             return;
         };
         let status = process.view.cluster.auth.status();
@@ -213,7 +213,7 @@ impl World {
         if (status.enabled, status.revision) != expected {
             self.violated(
                 PROPERTY,
-                format!("member {place} has {status:?}, not {expected:?}"),
+                format!("member {node_index} has {status:?}, not {expected:?}"),
             );
         }
     }

@@ -1,4 +1,4 @@
-//! A client that watches: one stream with a few watchers, resumed after every loss.
+//! A watch client: one stream with several watchers, which resume after every disconnect.
 
 use bytes::Bytes;
 use kvorum_mvcc::watch::StreamId;
@@ -15,62 +15,58 @@ use crate::workload::some_keys;
 /// The `watch_id` of a message for all watchers of a stream.
 const WHOLE_STREAM: i64 = -1;
 
-/// So many watchers a storm has on one stream.
+/// Minimum and maximum number of watchers in a watch storm.
 const STORM: (u64, u64) = (12, 30);
 
-/// One client with its stream.
 pub(super) struct WatchClient {
-    /// Whether it has many watchers and comes and goes all the time.
+    /// Whether the client has many watchers and reconnects often.
     pub(super) storms: bool,
-    /// Whether its streams are to end when there is no leader.
+    /// Whether the member must cancel the stream when it has no leader.
     pub(super) requires_leader: bool,
     pub(super) stream: Option<Stream>,
     pub(super) watchers: Vec<Watcher>,
-    /// Messages that came in pieces.
+    /// Number of messages reassembled from fragments.
     pub(super) assembled: u64,
 }
 
-/// An open stream.
 pub(super) struct Stream {
     pub(super) id: StreamId,
-    /// The life of the member that it leads to.
+    /// Boot number of the connected process.
     pub(super) boot: u64,
-    /// When the last message each way arrives: none overtakes another.
+    /// Latest arrival time in each direction, used to keep messages in order.
     pub(super) to_member: Moment,
     pub(super) to_client: Moment,
 }
 
-/// What one watcher wants and where it stands.
+/// A watcher's options and position.
 pub(super) struct Watcher {
-    /// Its number on every stream.
+    /// Watch ID, the same on every stream.
     id: i64,
-    /// Its place in the history.
     place: usize,
     keys: Keys,
     notify: bool,
     without: Without,
-    /// Whether events tell what stood there before.
     before: bool,
-    /// Whether messages may come in pieces.
+    /// Whether messages may be fragmented.
     fragment: bool,
-    /// The events of pieces whose last one has not come.
+    /// Events of a fragmented message that is still incomplete.
     pieces: Vec<Event>,
-    /// The next revision to see; `None` until the first stream has said where it starts.
+    /// The next expected revision. `None` until the first create response sets it.
     next: Option<i64>,
     /// Whether the current stream has confirmed it.
     created: bool,
 }
 
 impl WatchClient {
-    /// Draws what is watched: by half from the beginning, by half from when the stream is there.
-    pub(super) fn draw(storms: bool, random: &mut Random, history: &mut History) -> Self {
-        let (low, high) = if storms { STORM } else { (1, 3) };
+    /// About half of the watchers start at revision 1, the others at the current revision.
+    pub(super) fn draw(is_storm: bool, random: &mut Random, history: &mut History) -> Self {
+        let (low, high) = if is_storm { STORM } else { (1, 3) };
         let watchers: Vec<_> = (1..=random.between(low, high) as i64)
             .map(|id| {
                 let keys = keys(random);
                 let next = random.chance(1, 2).then_some(1);
-                let place = history.watchers.len();
-                let without = match random.below(8) {
+                let history_index = history.watchers.len();
+                let filter = match random.below(8) {
                     0 => Without::Puts,
                     1 => Without::Deletes,
                     _ => Without::Nothing,
@@ -78,15 +74,15 @@ impl WatchClient {
                 history.watchers.push(Watched {
                     keys: Some(keys.clone()),
                     start_revision: next.unwrap_or_default(),
-                    without,
+                    without: filter,
                     messages: Vec::new(),
                 });
                 Watcher {
                     id,
-                    place,
+                    place: history_index,
                     keys,
                     notify: random.chance(1, 3),
-                    without,
+                    without: filter,
                     before: random.chance(1, 3),
                     fragment: random.chance(1, 2),
                     pieces: Vec::new(),
@@ -96,7 +92,7 @@ impl WatchClient {
             })
             .collect();
         Self {
-            storms,
+            storms: is_storm,
             requires_leader: random.chance(1, 3),
             stream: None,
             watchers,
@@ -104,16 +100,16 @@ impl WatchClient {
         }
     }
 
-    /// The requests with which a new stream begins.
+    /// Returns the requests that create all watchers on a new stream.
     pub(super) fn begin(&mut self) -> Vec<WatchCreateRequest> {
         self.watchers.iter_mut().map(Watcher::request).collect()
     }
 
-    /// Takes a message; returns what is to be asked for again because history was compacted under it.
+    /// Records a message. Returns a new create request if compaction canceled the watcher.
     ///
     /// # Errors
     ///
-    /// A message that must not come.
+    /// If the message violates the watch protocol.
     pub(super) fn take(
         &mut self,
         bytes: &Bytes,
@@ -121,8 +117,8 @@ impl WatchClient {
     ) -> Result<Option<WatchCreateRequest>, String> {
         let message = WatchResponse::decode(bytes.clone()).map_err(|error| error.to_string())?;
         let revision = message.header.map_or(0, |header| header.revision);
-        let is_news = !message.created && !message.canceled && message.events.is_empty();
-        if message.watch_id == WHOLE_STREAM && is_news {
+        let is_progress = !message.created && !message.canceled && message.events.is_empty();
+        if message.watch_id == WHOLE_STREAM && is_progress {
             for watcher in self.watchers.iter_mut().filter(|watcher| watcher.created) {
                 watcher.progress(revision, history);
             }
@@ -131,14 +127,14 @@ impl WatchClient {
         let id = message.watch_id;
         let Some(watcher) = self.watchers.iter_mut().find(|watcher| watcher.id == id) else {
             return Err(format!(
-                "a message for watcher {id}, which nobody asked for: {message:?}"
+                "message for unknown watcher {id}: {message:?}"
             ));
         };
         if !message.fragment && message.events.is_empty() && !watcher.pieces.is_empty() {
-            return Err(format!("between the pieces of a message: {message:?}"));
+            return Err(format!("unexpected message between fragments: {message:?}"));
         }
         if message.created == watcher.created {
-            return Err(format!("created twice, or events before it: {message:?}"));
+            return Err(format!("duplicate or missing create response: {message:?}"));
         }
         if message.created {
             return watcher
@@ -148,7 +144,7 @@ impl WatchClient {
         if message.canceled {
             return watcher.compacted(&message, history).map(Some);
         }
-        if is_news {
+        if is_progress {
             watcher.progress(revision, history);
             return Ok(None);
         }
@@ -162,7 +158,6 @@ impl WatchClient {
     }
 }
 
-/// Everything, what begins with a letter, all from a letter on, or some registers.
 fn keys(random: &mut Random) -> Keys {
     let letter = random.between(u64::from(b'a'), u64::from(b's')) as u8;
     let end = match random.below(4) {
@@ -180,7 +175,7 @@ fn keys(random: &mut Random) -> Keys {
 impl Watcher {
     fn request(&mut self) -> WatchCreateRequest {
         self.created = false;
-        // What began on a stream that is lost comes again.
+        // The new stream resends an incomplete message from the start.
         self.pieces.clear();
         WatchCreateRequest {
             key: self.keys.start.clone(),
@@ -194,24 +189,23 @@ impl Watcher {
         }
     }
 
-    /// Takes a message with events, or a piece of one; the events of a whole message.
+    /// Returns the events once the last fragment has arrived.
     fn assemble(&mut self, message: WatchResponse) -> Result<Option<Vec<Event>>, String> {
         if message.fragment && !self.fragment {
-            return Err(format!("a piece for who did not ask for it: {message:?}"));
+            return Err(format!("fragment for a watcher that did not enable fragments: {message:?}"));
         }
         self.pieces.extend(message.events);
         Ok((!message.fragment).then(|| std::mem::take(&mut self.pieces)))
     }
 
-    /// Writes down the events of a message.
     fn see(&mut self, message: Vec<Event>, history: &mut History) {
         let mut before = Vec::new();
         let mut events = Vec::new();
         for mut event in message {
-            let stood_there = event.prev_kv.take();
+            let previous = event.prev_kv.take();
             let (revision, change) = wire::watched(event);
-            let stood_there = stood_there.map(|pair| wire::pair(&pair));
-            before.push((revision, change.key().clone(), stood_there));
+            let previous = previous.map(|pair| wire::pair(&pair));
+            before.push((revision, change.key().clone(), previous));
             events.push((revision, change));
         }
         self.next = events.last().map(|(last, _)| last + 1);
@@ -229,7 +223,7 @@ impl Watcher {
         history: &mut History,
     ) -> Result<(), String> {
         if message.canceled {
-            return Err(format!("refused: {message:?}"));
+            return Err(format!("watch creation was refused: {message:?}"));
         }
         self.created = true;
         if self.next.is_none() {
@@ -247,7 +241,7 @@ impl Watcher {
         let oldest = message.compact_revision;
         if self.next.is_none_or(|next| oldest <= next) {
             return Err(format!(
-                "ended although {:?} is not compacted: {message:?}",
+                "watch canceled although revision {:?} is not compacted: {message:?}",
                 self.next
             ));
         }

@@ -1,4 +1,5 @@
-//! Requests and answers as they travel: clients see bytes, never the member's own types.
+//! Converts between the history's types and protobuf. Clients decode bytes and never see the member's own
+//! types.
 
 use std::time::Duration;
 
@@ -25,14 +26,14 @@ use crate::history::{
     Change, Condition, Holds, Keys, Pair, Refusal, Reply, Request, Txn, Without, Write,
 };
 
-/// The election timeout of the member, which bounds the lifetimes of leases from below.
+/// The election timeout, which determines the minimum lease TTL.
 pub(super) const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What goes through the log for a request, checked as the server does at its edge.
+/// Validates a request as the server does and returns its log payload.
 ///
 /// # Errors
 ///
-/// What the edge refuses.
+/// If validation fails.
 ///
 /// # Panics
 ///
@@ -77,12 +78,10 @@ pub(super) fn proposal(request: &Request, physical: bool) -> Result<Payload, Req
     })
 }
 
-/// The bytes of a log entry that needs no user.
 pub(super) fn entry(id: u64, payload: Payload) -> Bytes {
     entry_with(Principal::ANONYMOUS.to_header(RequestId(id)), payload)
 }
 
-/// The bytes of a log entry.
 pub(super) fn entry_with(header: RequestHeader, payload: Payload) -> Bytes {
     InternalRaftRequest {
         header: Some(header),
@@ -93,7 +92,6 @@ pub(super) fn entry_with(header: RequestHeader, payload: Payload) -> Bytes {
     .into()
 }
 
-/// A log entry in which a member says how it is called.
 pub(super) fn publish(id: u64, member: MemberId) -> Bytes {
     let attributes = Attributes {
         name: format!("member-{member}"),
@@ -121,7 +119,7 @@ fn operation(request: request_op::Request) -> RequestOp {
     }
 }
 
-fn txn(asked: &Txn) -> TxnRequest {
+fn txn(request: &Txn) -> TxnRequest {
     let compare = |condition: &Condition| {
         let (target, union) = match condition.holds {
             Holds::Modified(revision) => (CompareTarget::Mod, TargetUnion::ModRevision(revision)),
@@ -154,13 +152,12 @@ fn txn(asked: &Txn) -> TxnRequest {
         operation(request_op::Request::RequestRange(range(&keys, 0, false, 0)))
     };
     TxnRequest {
-        compare: asked.conditions.iter().map(compare).collect(),
-        success: asked.writes.iter().map(write).collect(),
-        failure: asked.conditions.iter().map(read).collect(),
+        compare: request.conditions.iter().map(compare).collect(),
+        success: request.writes.iter().map(write).collect(),
+        failure: request.conditions.iter().map(read).collect(),
     }
 }
 
-/// A range request.
 pub(super) fn range(keys: &Keys, revision: i64, serializable: bool, limit: i64) -> RangeRequest {
     RangeRequest {
         key: keys.start.clone(),
@@ -172,24 +169,24 @@ pub(super) fn range(keys: &Keys, revision: i64, serializable: bool, limit: i64) 
     }
 }
 
-/// An answer as the client reads it from the bytes that the member sends.
+/// Encodes a response and decodes it as a client would.
 ///
 /// # Errors
 ///
-/// When the bytes are no answer to this request.
+/// If the bytes are not a valid response to `request`.
 pub(super) fn reply(request: &Request, response: &Response) -> Result<Reply, String> {
     let header = ResponseHeader::default();
     let mut bytes = Vec::new();
     response.encode(&header, &mut bytes);
     if bytes.len() != response.encoded_len(&header) {
         return Err(format!(
-            "{} bytes announced, {} sent",
+            "encoded_len is {}, but {} bytes were written",
             response.encoded_len(&header),
             bytes.len()
         ));
     }
     decode(request, &bytes)
-        .map_err(|error| format!("the answer to {request:?} does not decode: {error}"))
+        .map_err(|error| format!("cannot decode the response to {request:?}: {error}"))
 }
 
 fn decode(request: &Request, bytes: &[u8]) -> Result<Reply, prost::DecodeError> {
@@ -201,12 +198,12 @@ fn decode(request: &Request, bytes: &[u8]) -> Result<Reply, prost::DecodeError> 
     Ok(match request {
         Request::Put { .. } => done(PutResponse::decode(bytes)?.header, 0, 0),
         Request::Delete(_) => {
-            let answer = DeleteRangeResponse::decode(bytes)?;
-            done(answer.header, answer.deleted, 0)
+            let response = DeleteRangeResponse::decode(bytes)?;
+            done(response.header, response.deleted, 0)
         }
         Request::Txn(_) => {
-            let answer = TxnResponse::decode(bytes)?;
-            let responses = answer.responses.iter();
+            let response = TxnResponse::decode(bytes)?;
+            let responses = response.responses.iter();
             let found = responses.filter_map(|operation| match &operation.response {
                 Some(response_op::Response::ResponseRange(range)) => {
                     Some(range.kvs.first().map(pair))
@@ -214,22 +211,22 @@ fn decode(request: &Request, bytes: &[u8]) -> Result<Reply, prost::DecodeError> 
                 _ => None,
             });
             Reply::Txn {
-                revision: revision(answer.header),
-                succeeded: answer.succeeded,
+                revision: revision(response.header),
+                succeeded: response.succeeded,
                 found: found.collect(),
             }
         }
         Request::Range { .. } => {
-            let answer = RangeResponse::decode(bytes)?;
+            let response = RangeResponse::decode(bytes)?;
             Reply::Pairs {
-                revision: revision(answer.header),
-                pairs: answer.kvs.iter().map(pair).collect(),
-                count: answer.count,
+                revision: revision(response.header),
+                pairs: response.kvs.iter().map(pair).collect(),
+                count: response.count,
             }
         }
         Request::Grant { .. } => {
-            let answer = LeaseGrantResponse::decode(bytes)?;
-            done(answer.header, 0, answer.ttl)
+            let response = LeaseGrantResponse::decode(bytes)?;
+            done(response.header, 0, response.ttl)
         }
         Request::Revoke { .. } => done(LeaseRevokeResponse::decode(bytes)?.header, 0, 0),
         Request::Compact { .. } => done(CompactionResponse::decode(bytes)?.header, 0, 0),
@@ -237,7 +234,6 @@ fn decode(request: &Request, bytes: &[u8]) -> Result<Reply, prost::DecodeError> 
     })
 }
 
-/// A refusal as the client tells it apart.
 pub(super) fn refusal(error: &RequestError) -> Refusal {
     match error {
         RequestError::Compacted { .. } => Refusal::Compacted,
@@ -250,7 +246,6 @@ fn revision(header: Option<ResponseHeader>) -> i64 {
     header.map_or(0, |header| header.revision)
 }
 
-/// A pair as it stands in messages.
 pub(super) fn pair(pair: &KeyValue) -> Pair {
     Pair {
         key: pair.key.clone(),
@@ -262,7 +257,6 @@ pub(super) fn pair(pair: &KeyValue) -> Pair {
     }
 }
 
-/// The changes of a revision.
 pub(super) fn changes(batch: &EventBatch) -> Vec<Change> {
     let change = |event: &Event| match event.is_delete() {
         true => Change::Delete(event.record.key_bytes()),
@@ -271,16 +265,15 @@ pub(super) fn changes(batch: &EventBatch) -> Vec<Change> {
     batch.events.iter().map(change).collect()
 }
 
-/// What a watcher does not want to see, as its request says it.
-pub(super) fn filters(without: Without) -> Vec<i32> {
-    match without {
+pub(super) fn filters(filter: Without) -> Vec<i32> {
+    match filter {
         Without::Nothing => Vec::new(),
         Without::Puts => vec![FilterType::Noput as i32],
         Without::Deletes => vec![FilterType::Nodelete as i32],
     }
 }
 
-/// An event of a watch message: its revision and what changed.
+/// Returns the event's revision and change.
 pub(super) fn watched(event: mvccpb::Event) -> (i64, Change) {
     let is_delete = event.r#type == EventType::Delete as i32;
     let kv = event.kv.unwrap_or_default();

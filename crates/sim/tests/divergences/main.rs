@@ -1,5 +1,5 @@
-//! Members are made to diverge, and the digest has to name the entry and the member. That healthy members never differ is
-//! checked in every simulated world (`world::digests`).
+//! Injects divergence and checks that digests identify the entry and the member. Every simulation run checks
+//! for false alarms (`world::digests`).
 
 mod faults;
 mod replicas;
@@ -22,7 +22,7 @@ const WHOLE_LOG: EntrySpan = EntrySpan {
     last: LogIndex(u64::MAX),
 };
 
-/// Commits random requests that leave the key `k` and lease 1 alone, while members lag and answers are lost.
+/// Commits random requests that leave the key `k` and lease 1 alone, while members lag and responses are lost.
 fn traffic(cluster: &mut Replicas) {
     for _ in 0..cluster.random.below(200) {
         let key = format!("a{}", cluster.random.below(8));
@@ -43,7 +43,7 @@ fn traffic(cluster: &mut Replicas) {
     }
 }
 
-/// Lets these members write another value than the rest.
+/// Makes the `faulty` members write a different value.
 fn diverge(cluster: &mut Replicas, faulty: &[usize]) -> LogIndex {
     cluster.commit_but(&put("k", "v", 0), faulty, &put("k", "wrong", 0))
 }
@@ -66,12 +66,12 @@ fn every_divergence_is_found_at_its_entry() {
             let faulty = cluster.random.below(voters as u64 + 1) as usize;
             cluster.commit(&grant(1));
             cluster.commit(&put("k", "v", 1));
-            // Every trail begins at another entry.
-            for place in 0..=voters {
+            // Each member's digest trail starts at a different entry.
+            for node_index in 0..=voters {
                 traffic(&mut cluster);
-                cluster.members[place].advance(usize::MAX);
-                cluster.members[place].restart(match fault {
-                    Fault::Dormant(damage) if place == faulty => damage,
+                cluster.members[node_index].advance(usize::MAX);
+                cluster.members[node_index].restart(match fault {
+                    Fault::Dormant(damage) if node_index == faulty => damage,
                     _ => Damage::None,
                 });
             }

@@ -20,7 +20,6 @@ use prost::Message as _;
 /// Virtual time between two rounds.
 pub(crate) const ROUND: Duration = Duration::from_millis(500);
 
-/// The content of a log entry.
 #[derive(Clone)]
 pub(crate) enum Step {
     Empty,
@@ -59,13 +58,13 @@ pub(crate) struct Replica {
     pub(crate) findings: Vec<(Finding, LogIndex)>,
 }
 
-pub(crate) fn id_of(place: usize) -> MemberId {
-    MemberId(place as u64 + 1)
+pub(crate) fn id_of(node_index: usize) -> MemberId {
+    MemberId(node_index as u64 + 1)
 }
 
-pub(crate) fn add_member(place: usize, is_learner: bool) -> Step {
-    let urls = vec![format!("http://member-{place}")];
-    Step::membership(Change::Add(Member::new(id_of(place), urls, is_learner)))
+pub(crate) fn add_member(node_index: usize, is_learner: bool) -> Step {
+    let urls = vec![format!("http://member-{node_index}")];
+    Step::membership(Change::Add(Member::new(id_of(node_index), urls, is_learner)))
 }
 
 impl Replica {
@@ -131,7 +130,7 @@ impl Replica {
         }
         let mut store = Store::new();
         for record in view.keys.records() {
-            let record = record.expect("it is in memory");
+            let record = record.expect("in-memory records are readable");
             let mut pair = record.to_key_value();
             if let (Damage::Key(change), b"k") = (damage, record.key()) {
                 change(&mut pair);
@@ -141,7 +140,7 @@ impl Replica {
             taken.expect("a valid record");
         }
         let done = store.finish_import(view.keys.current_revision(), view.keys.compact_revision());
-        done.expect("it is in memory");
+        done.expect("in-memory records are readable");
         Apply::restore(local, imported, store, Vec::new())
     }
 
@@ -193,8 +192,8 @@ impl Replicas {
 
     /// Commits `step`, which the members in `faulty` apply as `instead`.
     pub(crate) fn commit_but(&mut self, step: &Step, faulty: &[usize], instead: &Step) -> LogIndex {
-        for (place, member) in self.members.iter_mut().enumerate() {
-            let step = if faulty.contains(&place) {
+        for (node_index, member) in self.members.iter_mut().enumerate() {
+            let step = if faulty.contains(&node_index) {
                 instead
             } else {
                 step
@@ -204,7 +203,7 @@ impl Replicas {
         LogIndex(self.members[0].log.len() as u64)
     }
 
-    /// Lets each member apply a random part of its backlog, and runs a round in which some answers are lost.
+    /// Lets each member apply a random part of its backlog, and runs a round in which some responses are lost.
     pub(crate) fn unreliable_round(&mut self) {
         for member in &mut self.members {
             member.advance(self.random.below(60) as usize);
@@ -225,18 +224,18 @@ impl Replicas {
 
     fn round(&mut self, loss_percent: u64) {
         self.now = self.now + ROUND;
-        for place in 0..self.members.len() {
-            let member = &self.members[place];
+        for node_index in 0..self.members.len() {
+            let member = &self.members[node_index];
             if member.has_digests && member.outvoted_at().is_none() {
-                self.audit(place, loss_percent);
+                self.audit(node_index, loss_percent);
             }
         }
     }
 
-    fn audit(&mut self, place: usize, loss_percent: u64) {
-        let Replica { apply, audit, .. } = &mut self.members[place];
-        let mut questions = audit.begin_round(apply.trail(), &apply.cluster().roster);
-        while let Some((peer, span)) = questions.pop() {
+    fn audit(&mut self, node_index: usize, loss_percent: u64) {
+        let Replica { apply, audit, .. } = &mut self.members[node_index];
+        let mut requests = audit.begin_round(apply.trail(), &apply.cluster().roster);
+        while let Some((peer, span)) = requests.pop() {
             let other = self.members.get(peer.0 as usize - 1);
             let answer = match other.filter(|other| other.has_digests) {
                 Some(other) if other.outvoted_at().is_some() => Some(Answer::Diverged),
@@ -244,9 +243,9 @@ impl Replicas {
                 None => None,
             };
             if let Some(answer) = answer.filter(|_| !self.random.chance(loss_percent, 100)) {
-                let Replica { apply, audit, .. } = &mut self.members[place];
+                let Replica { apply, audit, .. } = &mut self.members[node_index];
                 let next = audit.answer(apply.trail(), peer, answer);
-                questions.extend(next.map(|span| (peer, span)));
+                requests.extend(next.map(|span| (peer, span)));
             }
         }
         let Replica {
@@ -254,7 +253,7 @@ impl Replicas {
             audit,
             findings,
             ..
-        } = &mut self.members[place];
+        } = &mut self.members[node_index];
         let found = audit.end_round(apply.trail(), &apply.cluster().roster, self.now);
         findings.extend(found.map(|(finding, dispute)| (finding, dispute.index)));
     }
@@ -263,14 +262,14 @@ impl Replicas {
     pub(crate) fn outvoted(&self) -> BTreeMap<usize, LogIndex> {
         let members = self.members.iter().enumerate();
         members
-            .filter_map(|(place, it)| Some((place, it.outvoted_at()?)))
+            .filter_map(|(node_index, it)| Some((node_index, it.outvoted_at()?)))
             .collect()
     }
 
     /// The members that have reported this finding.
     pub(crate) fn reporting(&self, finding: &Finding) -> BTreeSet<usize> {
-        let reports = |place: &usize| {
-            self.members[*place]
+        let reports = |node_index: &usize| {
+            self.members[*node_index]
                 .findings
                 .iter()
                 .any(|it| it.0 == *finding)
