@@ -1,4 +1,4 @@
-//! The methods by name, and single calls that prepare a run or ask how a server is. None of them is measured load.
+//! gRPC method paths, and one-off calls for setup and status. These calls are not part of the measured load.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -26,34 +26,32 @@ pub(crate) const TXN: &str = "/etcdserverpb.KV/Txn";
 pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 pub(crate) const LEASE_GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
 
-/// How long an ordinary call may take.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a call may take that goes through all data.
+/// Timeout for calls that process the whole store.
 const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 fn call<M: Message + Default>(
     endpoint: &Endpoint,
     path: &str,
     request: &impl Message,
-    at_most: Duration,
+    timeout: Duration,
 ) -> Result<M> {
-    let answer = Connection::ask(endpoint, path, &request.encode_to_vec(), at_most)?;
-    M::decode(&answer[..]).with_context(|| format!("{path}: the answer"))
+    let response = Connection::ask(endpoint, path, &request.encode_to_vec(), timeout)?;
+    M::decode(&response[..]).with_context(|| format!("{path}: cannot decode the response"))
 }
 
-/// Reads one key that need not be there: a server that answers serves. `serializable`: this member alone. Returns the
-/// number of keys found.
-pub(crate) fn read_any(endpoint: &Endpoint, serializable: bool, at_most: Duration) -> Result<i64> {
+/// Reads one key, which need not exist, to test that the server is serving. Returns the number of keys found.
+pub(crate) fn read_any(endpoint: &Endpoint, serializable: bool, timeout: Duration) -> Result<i64> {
     let request = RangeRequest {
         key: keys::PREFIX.as_bytes().to_vec().into(),
         serializable,
         ..RangeRequest::default()
     };
-    let answer: RangeResponse = call(endpoint, RANGE, &request, at_most)?;
-    Ok(answer.count)
+    let response: RangeResponse = call(endpoint, RANGE, &request, timeout)?;
+    Ok(response.count)
 }
 
-/// How many keys of the key space there are, and the store's revision.
+/// Counts only the benchmark's keys.
 pub(crate) fn count(endpoint: &Endpoint) -> Result<(u64, i64)> {
     let request = RangeRequest {
         key: keys::PREFIX.as_bytes().to_vec().into(),
@@ -61,26 +59,25 @@ pub(crate) fn count(endpoint: &Endpoint) -> Result<(u64, i64)> {
         count_only: true,
         ..RangeRequest::default()
     };
-    let answer: RangeResponse = call(endpoint, RANGE, &request, CALL_TIMEOUT)?;
-    let revision = answer.header.unwrap_or_default().revision;
-    Ok((u64::try_from(answer.count)?, revision))
+    let response: RangeResponse = call(endpoint, RANGE, &request, CALL_TIMEOUT)?;
+    let revision = response.header.unwrap_or_default().revision;
+    Ok((u64::try_from(response.count)?, revision))
 }
 
-/// What a member says about itself.
-pub(crate) fn status(endpoint: &Endpoint, at_most: Duration) -> Result<StatusResponse> {
+pub(crate) fn status(endpoint: &Endpoint, timeout: Duration) -> Result<StatusResponse> {
     let path = "/etcdserverpb.Maintenance/Status";
-    call(endpoint, path, &StatusRequest::default(), at_most)
+    call(endpoint, path, &StatusRequest::default(), timeout)
 }
 
-/// Gives name and password, and returns the token for calls of this user.
+/// Authenticates and returns the token.
 pub(crate) fn log_in(endpoint: &Endpoint, name: &str, password: &str) -> Result<String> {
     let request = AuthenticateRequest {
         name: name.to_owned(),
         password: password.to_owned(),
     };
     let path = "/etcdserverpb.Auth/Authenticate";
-    let answer: AuthenticateResponse = call(endpoint, path, &request, CALL_TIMEOUT)?;
-    Ok(answer.token)
+    let response: AuthenticateResponse = call(endpoint, path, &request, CALL_TIMEOUT)?;
+    Ok(response.token)
 }
 
 /// Enables authentication on a throwaway server. Returns the token of a user who may use only the keys of the loads.
@@ -127,12 +124,12 @@ pub(crate) fn grant(endpoint: &Endpoint, ttl_seconds: i64) -> Result<i64> {
         ttl: ttl_seconds,
         ..LeaseGrantRequest::default()
     };
-    let answer: LeaseGrantResponse = call(endpoint, LEASE_GRANT, &request, CALL_TIMEOUT)?;
-    ensure!(answer.id != 0, "a lease without an id: {}", answer.error);
-    Ok(answer.id)
+    let response: LeaseGrantResponse = call(endpoint, LEASE_GRANT, &request, CALL_TIMEOUT)?;
+    ensure!(response.id != 0, "lease grant returned no ID: {}", response.error);
+    Ok(response.id)
 }
 
-/// Forgets all that was overwritten before a revision; returns when that is done on disk too.
+/// Compacts to `revision`. With `physical`, waits until the compaction has finished on disk.
 pub(crate) fn compact(endpoint: &Endpoint, revision: i64, physical: bool) -> Result<()> {
     let request = CompactionRequest { revision, physical }.encode_to_vec();
     Connection::ask(
@@ -167,11 +164,11 @@ pub(crate) fn snapshot(endpoint: &Endpoint) -> Result<u64> {
         }
         Ok(())
     })?;
-    ensure!(bytes > 0, "an empty snapshot");
+    ensure!(bytes > 0, "the snapshot is empty");
     Ok(bytes)
 }
 
-/// A number of a server's metrics page, by the name of the metric; none when the server does not have it.
+/// Returns `None` if the server does not export the metric.
 pub(crate) fn metric(endpoint: &Endpoint, name: &str) -> Result<Option<f64>> {
     let mut stream = TcpStream::connect_timeout(&endpoint.address, CALL_TIMEOUT)?;
     stream.set_read_timeout(Some(CALL_TIMEOUT))?;
@@ -192,18 +189,17 @@ pub(crate) fn metric(endpoint: &Endpoint, name: &str) -> Result<Option<f64>> {
         .transpose()
 }
 
-/// Announces a member to the cluster; returns its id.
+/// Adds a member and returns its ID.
 pub(crate) fn member_add(endpoint: &Endpoint, peer_url: &str) -> Result<u64> {
     let request = MemberAddRequest {
         peer_ur_ls: vec![peer_url.to_owned()],
         ..MemberAddRequest::default()
     };
     let path = "/etcdserverpb.Cluster/MemberAdd";
-    let answer: MemberAddResponse = call(endpoint, path, &request, CALL_TIMEOUT)?;
-    Ok(answer.member.context("no member was added")?.id)
+    let response: MemberAddResponse = call(endpoint, path, &request, CALL_TIMEOUT)?;
+    Ok(response.member.context("no member was added")?.id)
 }
 
-/// Takes a member out of the cluster.
 pub(crate) fn member_remove(endpoint: &Endpoint, id: u64) -> Result<()> {
     let request = MemberRemoveRequest { id }.encode_to_vec();
     let path = "/etcdserverpb.Cluster/MemberRemove";

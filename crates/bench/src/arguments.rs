@@ -18,7 +18,7 @@ use crate::servers;
 use crate::suite::{Size, Suite};
 use crate::target::Target;
 
-/// Puts load on etcd endpoints and tells how they took it.
+/// Load generator and benchmark suite for etcd servers.
 #[derive(Parser)]
 #[command(version)]
 pub(crate) struct Arguments {
@@ -28,49 +28,49 @@ pub(crate) struct Arguments {
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Puts under random keys
+    /// Put random keys
     Put(LoadArguments),
-    /// Puts of which nine of ten overwrite a key and the others make a new one
+    /// Put keys: 90% overwrites, 10% new keys
     Churn(LoadArguments),
-    /// Reads of single random keys
+    /// Read single random keys
     Range(LoadArguments),
-    /// Transactions: if the key exists, put it
+    /// Run transactions that put a key if it exists
     Txn(LoadArguments),
-    /// Puts and reads of single random keys on the same connections
+    /// Mix puts and single-key reads on the same connections
     Mixed(LoadArguments),
-    /// Reads of the first keys, many at once
+    /// Read many keys per request
     List(LoadArguments),
-    /// Reads of all keys, page after page, each with the count of what is left
+    /// Read all keys with pagination
     Page(LoadArguments),
-    /// One put at a time, seen by many watchers; --connections are the watch streams
+    /// Deliver one put at a time to many watchers; --connections sets the number of watch streams
     Watch(LoadArguments),
-    /// Puts while watchers get each of them
+    /// Put keys while watchers receive the events
     PutWatched(LoadArguments),
-    /// Grants of leases
+    /// Grant leases
     LeaseGrant(LoadArguments),
-    /// Renewals of leases; each connection is one stream
+    /// Renew leases, with one stream per connection
     KeepAlive(LoadArguments),
-    /// Read a key, and write it unless somebody else did in between; again if so
+    /// Run read-modify-write transactions, retrying on conflict
     Stm(LoadArguments),
-    /// Many leases, each with a key, that all end together, and puts at a steady rate before and meanwhile
+    /// Measure put latency before and while many leases expire at once
     Expire(ExpireArguments),
-    /// Plays named sets of scenarios on two servers and writes raw results, page and charts of each
+    /// Run benchmark suites on two servers and write raw results, reports and charts
     Suite(SuiteArguments),
-    /// Plays some scenarios on two servers in turn (A B A B)
+    /// Run selected scenarios, alternating between two servers
     Compare(CompareArguments),
-    /// Tells all scenarios
+    /// List all scenarios
     Scenarios,
-    /// Joins raw results of the same two servers into one page: a long suite played in pieces
+    /// Merge raw results for the same two servers into one report
     Join(JoinArguments),
-    /// Makes page and charts of raw results again, beside them
+    /// Regenerate the report and charts next to a raw results file
     Table {
-        /// What a suite or a comparison wrote
+        /// Raw results file from `suite` or `compare`
         results: PathBuf,
     },
 }
 
 impl Command {
-    /// The load, if it is one.
+    /// Returns `None` unless the command runs a single load.
     pub(crate) fn load(&self) -> Option<(Kind, &LoadArguments)> {
         Some(match self {
             Self::Put(load) => (Kind::Put, load),
@@ -95,28 +95,29 @@ impl Command {
     }
 }
 
-/// Servers that are there.
+/// Options for connecting to running servers.
 #[derive(Args)]
 struct TargetArguments {
-    /// host:port, http://host:port or https://host:port, with commas between; connections take turns, and the first one grants leases that end together
+    /// Comma-separated host:port, http://host:port or https://host:port; used round-robin, but `expire`
+    /// grants leases on the first
     #[arg(long, alias = "endpoint", default_value = "127.0.0.1:2379")]
     endpoints: Vec<String>,
-    /// Process ids of the servers, with commas between, to tell their CPU and memory
+    /// Comma-separated server process IDs, for reporting CPU and memory usage
     #[arg(long, alias = "server-pid", value_delimiter = ',')]
     server_pids: Vec<u32>,
-    /// Certificates to trust, a file in PEM [default: what the system trusts]
+    /// Trusted CA certificates in PEM format [default: system roots]
     #[arg(long, value_name = "FILE")]
     cacert: Option<PathBuf>,
-    /// Our own certificate, a file in PEM; needs --key
+    /// Client certificate in PEM format; requires --key
     #[arg(long, value_name = "FILE")]
     cert: Option<PathBuf>,
-    /// The key of our own certificate, a file in PEM; needs --cert
+    /// Client private key in PEM format; requires --cert
     #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
-    /// Take any certificate of a server
+    /// Skip verification of server certificates
     #[arg(long)]
     insecure_skip_tls_verify: bool,
-    /// Log in
+    /// Credentials for authentication
     #[arg(long, value_name = "NAME:PASSWORD")]
     user: Option<String>,
 }
@@ -134,8 +135,8 @@ impl TargetArguments {
             pids: self.server_pids.clone(),
         };
         if let Some(user) = &self.user {
-            let (name, password) = user.split_once(':').context("--user is name:password")?;
-            // Every member knows the token.
+            let (name, password) = user.split_once(':').context("--user must have the form name:password")?;
+            // The token is valid on every member.
             let token = api::log_in(target.first()?, name, password)?;
             for endpoint in &mut target.endpoints {
                 endpoint.token = Some(token.clone());
@@ -144,7 +145,7 @@ impl TargetArguments {
         Ok(target)
     }
 
-    /// None: no flag of TLS was given.
+    /// Returns `None` if no TLS flag was given.
     fn tls(&self) -> Result<Option<Tls>> {
         let options = TlsOptions {
             ca_file: self.cacert.clone(),
@@ -169,13 +170,13 @@ pub(crate) struct LoadArguments {
     /// Requests in flight per connection [default: 10; list and page: 1]
     #[arg(long)]
     in_flight: Option<usize>,
-    /// Requests per second at fixed times, whatever the server does (open loop)
+    /// Fixed request rate per second, independent of responses (open loop)
     #[arg(long)]
     rate: Option<f64>,
-    /// Threads of this tool; 0: one per core
+    /// Load generator threads; 0 means one per core
     #[arg(long, default_value_t = 1)]
     threads: usize,
-    /// Keys that puts choose from, or that are filled in before reads
+    /// Number of keys to write to, or to preload for reads
     #[arg(long, default_value_t = 10_000)]
     keys: u64,
     /// Bytes per key
@@ -187,31 +188,31 @@ pub(crate) struct LoadArguments {
     /// Keys per list or page [default: page: 500; list: all]
     #[arg(long)]
     limit: Option<u64>,
-    /// Reads of a hundred operations of a mixed load
+    /// Percentage of reads in a mixed load
     #[arg(long, default_value_t = 50)]
     read_percent: u64,
-    /// Read without asking the leader
+    /// Use serializable instead of linearizable reads
     #[arg(long)]
     serializable: bool,
-    /// Watchers over all streams
+    /// Total number of watchers
     #[arg(long, default_value_t = 1000)]
     watchers: usize,
-    /// Streams of the watchers of put-watched
+    /// Number of watch streams for put-watched
     #[arg(long, default_value_t = 10)]
     watch_streams: usize,
     /// Leases per connection
     #[arg(long, default_value_t = 10)]
     leases: u64,
-    /// The keys are there already: fill in nothing
+    /// Skip preloading the keys
     #[arg(long)]
     pub(crate) no_fill: bool,
-    /// Seconds before counting begins
+    /// Warm-up time in seconds
     #[arg(long, default_value_t = 1.0)]
     warm_up: f64,
-    /// Seconds that count
+    /// Measurement time in seconds
     #[arg(long, default_value_t = 10.0)]
     seconds: f64,
-    /// With --json: also count by slices of so many seconds
+    /// With --json, also report each interval of this many seconds
     #[arg(long)]
     slice_seconds: Option<f64>,
     /// Print JSON
@@ -220,23 +221,22 @@ pub(crate) struct LoadArguments {
 }
 
 impl LoadArguments {
-    /// The load of a kind.
     pub(crate) fn load(&self, kind: Kind) -> Result<Load> {
         ensure!(
             self.key_bytes >= KEY_BYTES_MIN,
-            "keys have at least {KEY_BYTES_MIN} bytes"
+            "--key-bytes must be at least {KEY_BYTES_MIN}"
         );
         ensure!(
             self.read_percent <= 100,
-            "{} reads of a hundred",
+            "--read-percent must be at most 100, got {}",
             self.read_percent
         );
-        let usual = Load::new(kind);
+        let defaults = Load::new(kind);
         let cores = || std::thread::available_parallelism().map_or(1, Into::into);
         Ok(Load {
             kind,
-            connections: self.connections.unwrap_or(usual.connections),
-            in_flight: self.in_flight.unwrap_or(usual.in_flight),
+            connections: self.connections.unwrap_or(defaults.connections),
+            in_flight: self.in_flight.unwrap_or(defaults.in_flight),
             threads: if self.threads == 0 {
                 cores()
             } else {
@@ -247,7 +247,7 @@ impl LoadArguments {
                 key_bytes: self.key_bytes,
                 value_bytes: self.value_bytes,
             },
-            limit: self.limit.unwrap_or(usual.limit),
+            limit: self.limit.unwrap_or(defaults.limit),
             read_percent: self.read_percent,
             serializable: self.serializable,
             watchers: self.watchers,
@@ -260,12 +260,10 @@ impl LoadArguments {
         })
     }
 
-    /// Who is asked.
     pub(crate) fn target(&self) -> Result<Target> {
         self.servers.target()
     }
 
-    /// How long it runs.
     pub(crate) fn times(&self) -> Result<Times> {
         Ok(Times {
             warm_up: Duration::try_from_secs_f64(self.warm_up)?,
@@ -278,16 +276,16 @@ impl LoadArguments {
 pub(crate) struct ExpireArguments {
     #[command(flatten)]
     servers: TargetArguments,
-    /// Leases that end together
+    /// Number of leases that expire at once
     #[arg(long, default_value_t = 100_000)]
     pub(crate) leases: u64,
-    /// Seconds from the first grant until they end: granting must not take longer
+    /// Seconds from the first grant until expiry; all grants must finish in this time
     #[arg(long, default_value_t = 45.0)]
     lead: f64,
-    /// Puts per second beside them
+    /// Rate of concurrent puts per second
     #[arg(long, default_value_t = 500.0)]
     pub(crate) rate: f64,
-    /// Seconds that count, before and from the moment when the leases end
+    /// Measurement time in seconds, both before and during the expiry
     #[arg(long, default_value_t = 10.0)]
     seconds: f64,
     /// Print JSON
@@ -296,17 +294,16 @@ pub(crate) struct ExpireArguments {
 }
 
 impl ExpireArguments {
-    /// Who is asked.
     pub(crate) fn target(&self) -> Result<Target> {
         self.servers.target()
     }
 
-    /// How long before their end leases begin to be granted.
+    /// Counted from the first grant.
     pub(crate) fn lead(&self) -> Result<Duration> {
         Ok(Duration::try_from_secs_f64(self.lead)?)
     }
 
-    /// How long either part runs.
+    /// Applies to each of the two phases.
     pub(crate) fn times(&self) -> Result<Times> {
         Ok(Times {
             warm_up: Duration::from_secs(1),
@@ -317,23 +314,23 @@ impl ExpireArguments {
 
 #[derive(Args)]
 pub(crate) struct JoinArguments {
-    /// What suites or comparisons wrote, in the order of the page; scenarios that come again add turns
+    /// Raw results files, in report order; repeated scenarios add rounds
     #[arg(required = true)]
     pub(crate) results: Vec<PathBuf>,
-    /// What the files of the page are called
+    /// Base name of the output files
     #[arg(long)]
     pub(crate) name: String,
-    /// Headline of the page [default: that of the first]
+    /// Report title [default: title of the first file]
     #[arg(long)]
     pub(crate) title: Option<String>,
-    /// The folder of the page
+    /// Output directory
     #[arg(long, default_value = ".")]
     pub(crate) out: PathBuf,
 }
 
 #[derive(Args)]
 pub(crate) struct SuiteArguments {
-    /// Which, one after the other
+    /// Suites to run, in order
     #[arg(value_enum, required = true)]
     pub(crate) suites: Vec<Suite>,
     #[command(flatten)]
@@ -342,10 +339,10 @@ pub(crate) struct SuiteArguments {
 
 #[derive(Args)]
 pub(crate) struct CompareArguments {
-    /// Which scenarios, by name, with commas between; `name*` is all that begin so
+    /// Comma-separated scenario names; `name*` matches a prefix
     #[arg(long, value_delimiter = ',', required = true)]
     pub(crate) scenarios: Vec<String>,
-    /// What the files of the results are called [default: the date and `compare`]
+    /// Base name of the output files [default: the date and `compare`]
     #[arg(long)]
     pub(crate) name: Option<String>,
     #[command(flatten)]
@@ -354,52 +351,51 @@ pub(crate) struct CompareArguments {
 
 #[derive(Args)]
 pub(crate) struct SideArguments {
-    /// The one server's binary
+    /// Path to server binary A
     #[arg(long, default_value = "target/release/etcd")]
     a: PathBuf,
-    /// The other server's binary; `none`: A alone
+    /// Path to server binary B, or `none` to run only A
     #[arg(long, default_value = "target/peers/etcd-3.5.1/etcd")]
     b: PathBuf,
-    /// What tables call A [default: what it calls itself]
+    /// Label for A in reports [default: from its --version]
     #[arg(long)]
     a_name: Option<String>,
-    /// What tables call B [default: what it calls itself]
+    /// Label for B in reports [default: from its --version]
     #[arg(long)]
     b_name: Option<String>,
-    /// Minutes per suite: shorter runs, less data, the largest scenarios left out
+    /// Use shorter runs and less data, and skip the largest scenarios
     #[arg(long)]
     quick: bool,
-    /// Seconds per suite, to try this tool; the numbers mean nothing
+    /// Run for a few seconds to test this tool; the results are meaningless
     #[arg(long, conflicts_with = "quick")]
     smoke: bool,
-    /// Turns of each server per scenario [default: 5; quick: 2]
+    /// Rounds per server and scenario [default: 5; quick: 2]
     #[arg(long)]
     rounds: Option<usize>,
-    /// Seconds before counting begins [default: 2; quick: 0.5]
+    /// Warm-up time in seconds [default: 2; quick: 0.5]
     #[arg(long)]
     warm_up: Option<f64>,
-    /// Seconds that count [default: 10; quick: 2]
+    /// Measurement time in seconds [default: 10; quick: 2]
     #[arg(long)]
     seconds: Option<f64>,
-    /// A flag for all servers; may be given several times
+    /// Extra flag for all servers; can be repeated
     #[arg(long = "server-flag", allow_hyphen_values = true)]
     flags: Vec<String>,
-    /// Where data directories are made [default: the system's temporary folder]
+    /// Parent of the data directories [default: the system's temporary directory]
     #[arg(long)]
     directory: Option<PathBuf>,
-    /// Headline of the page
+    /// Report title
     #[arg(long)]
     title: Option<String>,
-    /// A remark on the page; may be given several times
+    /// Note to include in the report; can be repeated
     #[arg(long = "note")]
     notes: Vec<String>,
-    /// Write raw results, page and charts into this folder, such as docs/benchmarks
+    /// Output directory for raw results, report and charts, such as docs/benchmarks
     #[arg(long)]
     pub(crate) out: Option<PathBuf>,
 }
 
 impl SideArguments {
-    /// How much work scenarios are.
     pub(crate) fn size(&self) -> Size {
         match (self.smoke, self.quick) {
             (true, _) => Size::Smoke,
@@ -408,7 +404,6 @@ impl SideArguments {
         }
     }
 
-    /// What to play, under a name.
     pub(crate) fn plan(&self, name: &str) -> Result<Plan> {
         let size = self.size();
         let mut times = size.times();
@@ -419,17 +414,17 @@ impl SideArguments {
             times.window = Duration::try_from_secs_f64(seconds)?;
         }
         let mut sides = Vec::new();
-        for (binary, called) in [(&self.a, &self.a_name), (&self.b, &self.b_name)] {
+        for (binary, label) in [(&self.a, &self.a_name), (&self.b, &self.b_name)] {
             if binary.as_os_str() == "none" {
                 continue;
             }
-            let called = match called {
-                Some(called) => called.clone(),
+            let label = match label {
+                Some(label) => label.clone(),
                 None => own_name(&servers::version(binary)?),
             };
-            sides.push((binary.clone(), called));
+            sides.push((binary.clone(), label));
         }
-        let names: Vec<_> = sides.iter().map(|(_, called)| called.as_str()).collect();
+        let names: Vec<_> = sides.iter().map(|(_, label)| label.as_str()).collect();
         let title = format!("{}: {}", names.join(" and "), name);
         Ok(Plan {
             size,
@@ -464,10 +459,10 @@ fn value_name(value: impl ValueEnum) -> String {
     value.map_or_else(String::new, |value| value.get_name().to_owned())
 }
 
-/// What a server calls itself by its version lines.
+/// Derives a server's label from its `--version` output.
 fn own_name(version: &[String]) -> String {
-    let of = |start: &str| version.iter().find_map(|line| line.strip_prefix(start));
-    match (of("Kvorum Version: "), of("etcd Version: ")) {
+    let after_prefix = |start: &str| version.iter().find_map(|line| line.strip_prefix(start));
+    match (after_prefix("Kvorum Version: "), after_prefix("etcd Version: ")) {
         (Some(kvorum), _) => format!("Kvorum {kvorum}"),
         (None, Some(etcd)) => format!("etcd {etcd}"),
         _ => "unknown".to_owned(),

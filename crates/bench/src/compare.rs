@@ -1,5 +1,5 @@
-//! Plays scenarios: the servers take turns (A B A B), each turn on a new server or, where filling it takes long, all
-//! turns on the same one.
+//! Runs scenarios, alternating between the servers (A B A B). Each round starts new servers, unless
+//! preloading them takes too long.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -13,29 +13,27 @@ use crate::servers::{self, Servers, Setup};
 use crate::suite::{Fixture, Group, Size, Spec, Stage};
 use crate::usage::Machine;
 
-/// What to compare.
 pub(crate) struct Plan {
-    /// One or two binaries with what tables call them.
+    /// One or two server binaries with their labels.
     pub(crate) sides: Vec<(PathBuf, String)>,
     pub(crate) flags: Vec<String>,
     pub(crate) size: Size,
     pub(crate) rounds: usize,
     pub(crate) times: Times,
-    /// Where the data directories are made.
+    /// Parent of the data directories.
     pub(crate) directory: PathBuf,
-    /// What the files of the results are called.
+    /// Base name of the output files.
     pub(crate) name: String,
     pub(crate) title: String,
     pub(crate) notes: Vec<String>,
 }
 
-/// Plays all groups. A line per run goes to standard error. A turn that fails is on record with its reason, and the
-/// others go on.
+/// Runs all groups and prints progress to stderr. A failed round is recorded and does not stop the others.
 pub(crate) fn run(plan: &Plan, groups: &[Group]) -> Result<Results> {
     ensure!(plan.rounds > 0, "at least one round is needed");
     ensure!(
         (1..=2).contains(&plan.sides.len()),
-        "one server or two, not {}",
+        "expected one or two servers, got {}",
         plan.sides.len()
     );
     let sides = plan.sides.iter().map(|(binary, name)| {
@@ -65,9 +63,9 @@ pub(crate) fn run(plan: &Plan, groups: &[Group]) -> Result<Results> {
             results.scenarios.push(scenario(spec, &group.fixture));
             let rounds = if spec.is_long { 1 } else { plan.rounds };
             for round in 1..=rounds {
-                for place in 0..plan.sides.len() {
-                    let outcome = stages.turn(place, spec);
-                    let side = ['a', 'b'][place];
+                for index in 0..plan.sides.len() {
+                    let outcome = stages.turn(index, spec);
+                    let side = ['a', 'b'][index];
                     tell(&spec.name, side, &outcome)?;
                     results.turns.push(Turn {
                         scenario: spec.name.clone(),
@@ -84,7 +82,7 @@ pub(crate) fn run(plan: &Plan, groups: &[Group]) -> Result<Results> {
 
 fn scenario(spec: &Spec, fixture: &Fixture) -> Scenario {
     let often = if fixture.is_fresh {
-        "in each turn"
+        "in each round"
     } else {
         "once"
     };
@@ -108,7 +106,7 @@ fn scenario(spec: &Spec, fixture: &Fixture) -> Scenario {
     }
 }
 
-/// The servers of a group, by side.
+/// Owns the running servers of each side for one scenario group.
 struct Stages<'a> {
     plan: &'a Plan,
     fixture: &'a Fixture,
@@ -124,40 +122,40 @@ impl<'a> Stages<'a> {
         }
     }
 
-    /// A turn that fails leaves servers in a state that nobody knows: the next turn gets new ones.
-    fn turn(&mut self, place: usize, spec: &Spec) -> Outcome {
-        let played = self.play(place, spec);
-        if self.fixture.is_fresh || played.is_err() {
-            self.running[place] = None;
+    /// A failed round leaves the servers in an unknown state, so they are replaced.
+    fn turn(&mut self, index: usize, spec: &Spec) -> Outcome {
+        let result = self.play(index, spec);
+        if self.fixture.is_fresh || result.is_err() {
+            self.running[index] = None;
         }
-        played.unwrap_or_else(|error| Outcome {
+        result.unwrap_or_else(|error| Outcome {
             failure: Some(format!("{error:#}")),
             ..Outcome::default()
         })
     }
 
-    fn play(&mut self, place: usize, spec: &Spec) -> Result<Outcome> {
-        // What the turns before have written and deleted is not paid for by this one.
+    fn play(&mut self, index: usize, spec: &Spec) -> Result<Outcome> {
+        // Flush the writes of earlier rounds, so that they do not slow this one.
         rustix::fs::sync();
-        if self.running[place].is_none() {
-            self.running[place] = Some(self.start(place)?);
+        if self.running[index].is_none() {
+            self.running[index] = Some(self.start(index)?);
         }
-        let Some(servers) = &mut self.running[place] else {
-            anyhow::bail!("no servers");
+        let Some(servers) = &mut self.running[index] else {
+            anyhow::bail!("no servers are running");
         };
-        let mut stage = Stage {
+        let mut context = Stage {
             servers,
             times: self.plan.times,
             size: self.plan.size,
         };
-        (spec.play)(&mut stage)
+        (spec.play)(&mut context)
     }
 
-    fn start(&self, place: usize) -> Result<Servers> {
+    fn start(&self, index: usize) -> Result<Servers> {
         let mut flags = self.fixture.flags.clone();
         flags.extend(self.plan.flags.iter().cloned());
         let servers = Servers::start(Setup {
-            binary: self.plan.sides[place].0.clone(),
+            binary: self.plan.sides[index].0.clone(),
             parent: self.plan.directory.clone(),
             members: self.fixture.members,
             flags,
@@ -172,9 +170,9 @@ impl<'a> Stages<'a> {
 }
 
 fn tell(scenario: &str, side: char, outcome: &Outcome) -> Result<()> {
-    let mut screen = std::io::stderr();
+    let mut output = std::io::stderr();
     if let Some(failure) = &outcome.failure {
-        writeln!(screen, "{scenario:<26} {side} failed: {failure}")?;
+        writeln!(output, "{scenario:<26} {side} failed: {failure}")?;
     }
     for phase in &outcome.phases {
         let Run {
@@ -184,14 +182,14 @@ fn tell(scenario: &str, side: char, outcome: &Outcome) -> Result<()> {
         } = phase.run;
         let cpu = phase.run.server.map_or(0.0, |server| server.cpu_us);
         writeln!(
-            screen,
+            output,
             "{scenario:<26} {side} {per_second:>10.0}/s  p50 {:>9.1} us  p99 {:>9.1} us  server {cpu:>8.2} us/op  \
              generator {:>6.2} us/op  {}",
             latency_us.p50, latency_us.p99, phase.run.generator_cpu_us, phase.name
         )?;
     }
     for (name, number) in &outcome.figures {
-        writeln!(screen, "{scenario:<26} {side} {name} {number:.3}")?;
+        writeln!(output, "{scenario:<26} {side} {name} {number:.3}")?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Where a server listens, and how it wants to be spoken to.
+//! A server's address, TLS settings and credentials.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 
@@ -8,20 +8,19 @@ use kvorum_proto::address::Authority;
 use rustls::client::Resumption;
 use rustls::{ClientConfig, ClientConnection};
 
-/// One server that is asked.
 #[derive(Clone, Debug)]
 pub(crate) struct Endpoint {
     pub(crate) address: SocketAddr,
-    /// Host and port as they were given: the authority of requests.
+    /// Host and port as given, sent as `:authority`.
     pub(crate) authority: String,
-    /// None: in the clear.
+    /// `None` for plaintext.
     tls: Option<Tls>,
-    /// What a user got for name and password; none: nobody logs in.
+    /// The authentication token, if any.
     pub(crate) token: Option<String>,
 }
 
 impl From<SocketAddr> for Endpoint {
-    /// In the clear, without a user.
+    /// Plaintext and unauthenticated.
     fn from(address: SocketAddr) -> Self {
         Self {
             address,
@@ -33,7 +32,8 @@ impl From<SocketAddr> for Endpoint {
 }
 
 impl Endpoint {
-    /// Reads `host:port`, `http://host:port` or `https://host:port`. With TLS at hand, the first of them speaks it too.
+    /// Parses `host:port`, `http://host:port` or `https://host:port`. Without a scheme, uses TLS if `tls` is
+    /// given.
     pub(crate) fn parse(text: &str, tls: Option<&Tls>) -> Result<Self> {
         let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
         let tls = match &*scheme.to_ascii_lowercase() {
@@ -43,7 +43,7 @@ impl Endpoint {
             }
             "http" => None,
             "" => tls.cloned(),
-            _ => bail!("endpoint {text}: host:port, http://host:port or https://host:port"),
+            _ => bail!("endpoint {text}: expected host:port, http://host:port or https://host:port"),
         };
         let authority = rest.trim_end_matches('/');
         let parsed = Authority::parse(authority);
@@ -67,7 +67,7 @@ impl Endpoint {
         self.tls.is_some()
     }
 
-    /// The client's part of a new TLS connection; none: in the clear.
+    /// Returns `None` for a plaintext endpoint.
     pub(crate) fn greeting(&self) -> Result<Option<ClientConnection>> {
         let Some(tls) = &self.tls else {
             return Ok(None);

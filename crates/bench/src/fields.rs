@@ -1,11 +1,9 @@
-//! Protocol buffers without types: the fields of a message one after the other, where they lie.
+//! Iterates over protobuf fields without copying.
 //!
-//! Checking an answer needs a few numbers of it. Decoding it into a type would cost the generator more than sending
-//! the request.
+//! Validating a response needs only a few fields, and a full decode would cost more than sending the request.
 
 use anyhow::{Context, Result, bail};
 
-/// One field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Value<'a> {
     /// A varint, or a fixed number of 4 or 8 bytes.
@@ -15,7 +13,7 @@ pub(crate) enum Value<'a> {
 }
 
 impl<'a> Value<'a> {
-    /// The number; 0 if it is none.
+    /// Returns 0 for a length-delimited field.
     pub(crate) fn number(self) -> u64 {
         match self {
             Self::Number(number) => number,
@@ -23,7 +21,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// The bytes; empty if it is a number.
+    /// Returns an empty slice for a number.
     pub(crate) fn bytes(self) -> &'a [u8] {
         match self {
             Self::Number(_) => &[],
@@ -54,28 +52,28 @@ impl<'a> Fields<'a> {
             }
             FIXED_64 => Value::Number(little_endian(self.take(8)?)),
             FIXED_32 => Value::Number(little_endian(self.take(4)?)),
-            kind => bail!("a field of wire type {kind}"),
+            kind => bail!("unsupported protobuf wire type {kind}"),
         };
         Ok(Some((key >> 3, value)))
     }
 
     fn varint(&mut self) -> Result<u64> {
         let mut value = 0;
-        for (place, byte) in self.0.iter().enumerate().take(10) {
-            value |= u64::from(byte & 0x7f) << (7 * place);
+        for (index, byte) in self.0.iter().enumerate().take(10) {
+            value |= u64::from(byte & 0x7f) << (7 * index);
             if byte & 0x80 == 0 {
-                self.0 = &self.0[place + 1..];
+                self.0 = &self.0[index + 1..];
                 return Ok(value);
             }
         }
-        bail!("an answer that ends in a number")
+        bail!("response has a truncated varint")
     }
 
     fn take(&mut self, bytes: usize) -> Result<&'a [u8]> {
         let (taken, rest) = self
             .0
             .split_at_checked(bytes)
-            .context("an answer that ends in a field")?;
+            .context("response has a truncated field")?;
         self.0 = rest;
         Ok(taken)
     }
@@ -88,7 +86,7 @@ fn little_endian(bytes: &[u8]) -> u64 {
         .fold(0, |value, byte| (value << 8) | u64::from(*byte))
 }
 
-/// The revision in the header of an answer, which is field 1 of all of them.
+/// Returns the revision in an encoded `ResponseHeader`.
 pub(crate) fn header_revision(header: Value<'_>) -> Result<u64> {
     let mut fields = Fields(header.bytes());
     while let Some((number, value)) = fields.next()? {
@@ -109,7 +107,7 @@ mod tests {
 
     #[test]
     fn fields_of_a_message_are_found() {
-        let answer = RangeResponse {
+        let response = RangeResponse {
             header: Some(ResponseHeader {
                 revision: 300,
                 ..ResponseHeader::default()
@@ -118,7 +116,7 @@ mod tests {
             more: true,
             count: 7,
         };
-        let bytes = answer.encode_to_vec();
+        let bytes = response.encode_to_vec();
         let mut fields = Fields(&bytes);
         let (number, header) = fields.next().unwrap().unwrap();
         assert_eq!((number, header_revision(header).unwrap()), (1, 300));

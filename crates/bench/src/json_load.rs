@@ -25,21 +25,21 @@ pub(crate) fn open(
 ) -> Result<impl FnOnce(Window, &AtomicU64) -> Result<Tally> + use<>> {
     let poller = Poller::new()?;
     let mut connections = Vec::new();
-    for place in 0..connection_count {
-        let connection = Connection::open(target, place)?;
-        poller.add(connection.reader.get_ref(), place)?;
+    for index in 0..connection_count {
+        let connection = Connection::open(target, index)?;
+        poller.add(connection.reader.get_ref(), index)?;
         connections.push(connection);
     }
     Ok(move |window: Window, progress: &AtomicU64| {
-        let (mut tally, mut dice) = (Tally::default(), Dice::new(1));
+        let (mut tally, mut rng) = (Tally::default(), Dice::new(1));
         let (mut ready, mut body) = (Vec::new(), String::new());
         for connection in &mut connections {
-            connection.send(workload.pick(&mut dice))?;
+            connection.send(workload.pick(&mut rng))?;
         }
         while let Some(left) = window.until.checked_duration_since(Instant::now()) {
             poller.wait(left, &mut ready)?;
-            for &place in &ready {
-                let connection = &mut connections[place];
+            for &index in &ready {
+                let connection = &mut connections[index];
                 connection.receive(&mut body)?;
                 let now = Instant::now();
                 workload.check(&body)?;
@@ -47,17 +47,17 @@ pub(crate) fn open(
                     tally.latencies.add(now - connection.sent);
                 }
                 progress.fetch_add(1, Ordering::Relaxed);
-                connection.send(workload.pick(&mut dice))?;
+                connection.send(workload.pick(&mut rng))?;
             }
         }
         Ok(tally)
     })
 }
 
-/// Creates the nodes of the v2 workloads, unless an earlier turn did.
+/// Creates the nodes of the v2 workloads, unless an earlier round did.
 pub(crate) fn fill_v2(keys: KeySpace, target: &Target) -> Result<()> {
     const CONNECTIONS: usize = 128;
-    let connections = (0..CONNECTIONS).map(|place| Connection::open(target, place));
+    let connections = (0..CONNECTIONS).map(|index| Connection::open(target, index));
     let mut connections = connections.collect::<Result<Vec<_>>>()?;
     let mut body = String::new();
     for requests in JsonWorkload::v2_put(keys).requests.chunks(CONNECTIONS) {
@@ -146,8 +146,8 @@ impl JsonWorkload {
         }
     }
 
-    fn pick(&self, dice: &mut Dice) -> &str {
-        &self.requests[dice.below(self.requests.len() as u64) as usize]
+    fn pick(&self, rng: &mut Dice) -> &str {
+        &self.requests[rng.below(self.requests.len() as u64) as usize]
     }
 
     /// Counts objects instead of parsing, which would cost more than the server spends.
@@ -170,8 +170,8 @@ struct Connection {
 }
 
 impl Connection {
-    fn open(target: &Target, place: usize) -> Result<Self> {
-        let socket = TcpStream::connect(target.of(place)?.address)?;
+    fn open(target: &Target, index: usize) -> Result<Self> {
+        let socket = TcpStream::connect(target.of(index)?.address)?;
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(READ_TIMEOUT))?;
         Ok(Self {
@@ -191,7 +191,7 @@ impl Connection {
         let status = self.read_line()?;
         ensure!(
             matches!(status, "HTTP/1.1 200 OK" | "HTTP/1.1 201 Created"),
-            "the server answered {status:?}"
+            "unexpected HTTP status: {status:?}"
         );
         let mut length = None;
         while let Some((name, value)) = self.read_line()?.split_once(": ") {

@@ -2,19 +2,19 @@
 
 use serde::{Deserialize, Serialize};
 
-/// What all keys begin with.
+/// Prefix of all benchmark keys.
 pub(crate) const PREFIX: &str = "/bench/";
 
 /// Digits after the prefix.
 pub(crate) const DIGITS: usize = 12;
 
-/// Bytes of the shortest key there is.
+/// Length of a key without padding.
 pub(crate) const KEY_BYTES_MIN: usize = PREFIX.len() + DIGITS;
 
 /// The keys that a load uses, with their values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KeySpace {
-    /// How many there are, numbered from 0.
+    /// Number of keys, which are numbered from 0.
     pub(crate) count: u64,
     /// Bytes per key, at least [`KEY_BYTES_MIN`].
     pub(crate) key_bytes: usize,
@@ -23,7 +23,6 @@ pub(crate) struct KeySpace {
 }
 
 impl KeySpace {
-    /// Short keys.
     pub(crate) const fn short(count: u64, value_bytes: usize) -> Self {
         Self {
             count,
@@ -32,22 +31,20 @@ impl KeySpace {
         }
     }
 
-    /// The key with a number.
     pub(crate) fn key(self, number: u64) -> Vec<u8> {
         let padding = self.key_bytes.saturating_sub(KEY_BYTES_MIN);
         let padding = "k".repeat(padding);
         format!("{PREFIX}{padding}{number:0DIGITS$}").into_bytes()
     }
 
-    /// What all values are.
+    /// The value shared by all keys.
     pub(crate) fn value(self) -> Vec<u8> {
         value(self.value_bytes)
     }
 
-    /// In words.
     pub(crate) fn in_words(self) -> String {
         format!(
-            "{} keys of {} B with {} B each",
+            "{} keys of {} B with {} B values",
             self.count, self.key_bytes, self.value_bytes
         )
     }
@@ -62,36 +59,34 @@ pub(crate) fn range_end() -> Vec<u8> {
     end
 }
 
-/// A value of so many printable bytes that do not compress.
+/// Printable and random, so that it compresses poorly.
 fn value(bytes: usize) -> Vec<u8> {
-    let mut dice = Dice::new(1);
-    (0..bytes).map(|_| b' ' + dice.below(94) as u8).collect()
+    let mut rng = Dice::new(1);
+    (0..bytes).map(|_| b' ' + rng.below(94) as u8).collect()
 }
 
-/// A message in which a key stands that is set before each use.
+/// An encoded message whose key number can be patched in place.
 pub(crate) struct Template {
     bytes: Vec<u8>,
     digits_at: Vec<usize>,
 }
 
 impl Template {
-    /// Around a message that was encoded with the key of number 0, once or several times.
+    /// `bytes` must contain key 0 wherever the key is to be patched.
     pub(crate) fn new(bytes: Vec<u8>, keys: KeySpace) -> Self {
         let key = keys.key(0);
         let found = bytes.windows(key.len()).enumerate();
         let digits_at = found
             .filter(|(_, window)| *window == key)
-            .map(|(place, _)| place + key.len() - DIGITS)
+            .map(|(index, _)| index + key.len() - DIGITS)
             .collect();
         Self { bytes, digits_at }
     }
 
-    /// Bytes of the message, whatever the number.
     pub(crate) fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// The message for the key with this number.
     pub(crate) fn with(&mut self, number: u64) -> &[u8] {
         for start in &self.digits_at {
             let mut rest = number;
@@ -104,11 +99,9 @@ impl Template {
     }
 }
 
-/// Even, repeatable chance (xorshift).
 pub(crate) struct Dice(u64);
 
 impl Dice {
-    /// Another sequence for each seed.
     pub(crate) fn new(seed: u64) -> Self {
         Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
     }
@@ -149,10 +142,10 @@ mod tests {
 
     #[test]
     fn dice_reach_every_number() {
-        let mut dice = Dice::new(7);
+        let mut rng = Dice::new(7);
         let mut seen = [0; 10];
         for _ in 0..1000 {
-            seen[dice.below(10) as usize] += 1;
+            seen[rng.below(10) as usize] += 1;
         }
         assert!(seen.iter().all(|count| *count > 50), "{seen:?}");
     }

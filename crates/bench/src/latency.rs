@@ -1,7 +1,7 @@
-//! How long things took, in a fixed amount of memory.
+//! A fixed-size latency histogram.
 //!
-//! Below 128 ns each nanosecond has its bucket; above, each doubling of the time is cut into 128 buckets, so that a
-//! percentile is off by less than 1 %. The longest time is kept exactly.
+//! Buckets are exact below 128 ns. Above that, each power of two has 128 buckets, which keeps the error under
+//! 1%. The maximum is exact.
 
 use std::time::Duration;
 
@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 const BUCKET_BITS: u32 = 7;
 const BUCKETS: usize = 1 << BUCKET_BITS;
 
-/// Counts of times.
 #[derive(Clone)]
 pub(crate) struct Latencies {
     counts: Vec<u64>,
@@ -19,7 +18,7 @@ pub(crate) struct Latencies {
     max: u64,
 }
 
-/// What is reported of them, in microseconds.
+/// Latency percentiles in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Percentiles {
     pub(crate) p50: f64,
@@ -48,7 +47,6 @@ impl Latencies {
         self.max = self.max.max(nanoseconds);
     }
 
-    /// Adds what another thread counted.
     pub(crate) fn merge(&mut self, other: &Self) {
         for (count, more) in self.counts.iter_mut().zip(&other.counts) {
             *count += more;
@@ -57,12 +55,11 @@ impl Latencies {
         self.max = self.max.max(other.max);
     }
 
-    /// How many there are.
     pub(crate) fn total(&self) -> u64 {
         self.total
     }
 
-    /// The usual percentiles; zeros if nothing was counted.
+    /// All zero if the histogram is empty.
     pub(crate) fn percentiles(&self) -> Percentiles {
         let microseconds = |nanoseconds: u64| nanoseconds as f64 / 1000.0;
         let at = |per_mille: u64| microseconds(self.at(per_mille));
@@ -75,7 +72,6 @@ impl Latencies {
         }
     }
 
-    /// The time that so many of a thousand did not exceed, in nanoseconds.
     fn at(&self, per_mille: u64) -> u64 {
         let rank = (self.total * per_mille).div_ceil(1000);
         let mut below = 0;
@@ -94,14 +90,14 @@ fn bucket(nanoseconds: u64) -> usize {
     doubling as usize * BUCKETS + (nanoseconds >> doubling) as usize
 }
 
-/// The longest time that falls into a bucket.
+/// Inclusive, in nanoseconds.
 fn last_of(bucket: usize) -> u64 {
     if bucket < 2 * BUCKETS {
         return bucket as u64;
     }
     let doubling = bucket / BUCKETS - 1;
-    let place = (bucket - doubling * BUCKETS) as u64;
-    ((place + 1) << doubling).wrapping_sub(1)
+    let index = (bucket - doubling * BUCKETS) as u64;
+    ((index + 1) << doubling).wrapping_sub(1)
 }
 
 #[cfg(test)]
@@ -117,10 +113,10 @@ mod tests {
         let above =
             (7..64).flat_map(|exponent| (0..8).map(move |part| (8 + part) << (exponent - 3)));
         for time in below.into_iter().chain(above) {
-            let place = bucket(time);
-            assert!(place >= last, "{time}");
-            last = place;
-            let end = last_of(place);
+            let index = bucket(time);
+            assert!(index >= last, "{time}");
+            last = index;
+            let end = last_of(index);
             assert!(
                 end >= time && end - time <= time / 100,
                 "{time} in bucket to {end}"

@@ -1,4 +1,4 @@
-//! A load as it is asked for on the command line, and the jobs that run it.
+//! Load parameters, and the per-thread jobs that generate the load.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -20,45 +20,43 @@ use crate::workload::{
     CompareAndPut, Grant, KeepAlive, List, Mixed, Page, Put, Range, Stm, Workload,
 };
 
-/// Connections over which keys are filled in.
+/// Connections used for preloading keys.
 const FILL_CONNECTIONS: u64 = 4;
-/// Requests in flight on each of them, and the bytes that these may have together.
+/// Per-connection limits on requests and bytes in flight while preloading.
 const FILL_IN_FLIGHT_MAX: usize = 100;
 const FILL_BYTES_MAX: usize = 8 << 20;
 
-/// What is asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Kind {
-    /// Puts under random keys
+    /// Put random keys
     Put,
-    /// Puts of which nine of ten overwrite a key and the others make a new one
+    /// Put keys: 90% overwrites, 10% new keys
     Churn,
-    /// Reads of single random keys
+    /// Read single random keys
     Range,
-    /// Transactions: if the key exists, put it
+    /// Run transactions that put a key if it exists
     Txn,
-    /// Puts and reads of single random keys on the same connections
+    /// Mix puts and single-key reads on the same connections
     Mixed,
-    /// Reads of the first keys, many at once
+    /// Read many keys per request
     List,
-    /// Reads of all keys, page after page, each with the count of what is left
+    /// Read all keys with pagination
     Page,
-    /// One put at a time, seen by many watchers; the connections are the watch streams
+    /// Deliver one put at a time to many watchers
     Watch,
-    /// Puts while watchers get each of them
+    /// Put keys while watchers receive the events
     PutWatched,
-    /// Grants of leases
+    /// Grant leases
     LeaseGrant,
-    /// Renewals of leases; each connection is one stream
+    /// Renew leases, with one stream per connection
     KeepAlive,
-    /// Read a key, and write it unless somebody else did in between; again if so
+    /// Run read-modify-write transactions, retrying on conflict
     Stm,
     /// New connections, each closed as soon as the server has accepted it
     Connect,
 }
 
-/// A load with all its numbers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Load {
     pub(crate) kind: Kind,
@@ -68,23 +66,22 @@ pub(crate) struct Load {
     pub(crate) in_flight: usize,
     /// Threads of the generator, each with its share of the connections.
     pub(crate) threads: usize,
-    /// Keys that there are, or that puts choose from.
+    /// The keys to read or write.
     pub(crate) keys: KeySpace,
     /// Keys per list or page; 0: all.
     pub(crate) limit: u64,
-    /// Reads of a hundred operations, where both are mixed.
+    /// Percentage of reads in a mixed load.
     pub(crate) read_percent: u64,
-    /// Whether reads are served without asking the leader.
     pub(crate) serializable: bool,
-    /// Watchers over all streams.
+    /// Total across all streams.
     pub(crate) watchers: usize,
-    /// Watch streams beside the connections that put.
+    /// Number of watch streams for `PutWatched`.
     pub(crate) watch_streams: usize,
     /// Leases per connection.
     pub(crate) leases: u64,
-    /// Requests per second of an open loop; none: closed loop.
+    /// Requests per second for an open loop, or `None` for a closed loop.
     pub(crate) rate: Option<f64>,
-    /// Also count by slices of so many seconds.
+    /// Length of the time slices to report, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) slice_seconds: Option<f64>,
     /// Use the JSON gateway instead of gRPC.
@@ -95,11 +92,11 @@ pub(crate) struct Load {
     pub(crate) is_v2: bool,
 }
 
-/// A thread's part: runs when it is given the window.
+/// One thread's share of a load.
 pub(crate) type Job = Box<dyn FnOnce(Window, &AtomicU64) -> Result<Tally> + Send>;
 
 impl Load {
-    /// The usual numbers of a kind.
+    /// Returns the defaults for `kind`.
     pub(crate) fn new(kind: Kind) -> Self {
         let (connections, in_flight) = match kind {
             Kind::List | Kind::Page | Kind::Watch => (1, 1),
@@ -126,7 +123,7 @@ impl Load {
         }
     }
 
-    /// One request after the other.
+    /// One connection with one request in flight.
     pub(crate) fn sequential(kind: Kind) -> Self {
         Self {
             connections: 1,
@@ -135,7 +132,6 @@ impl Load {
         }
     }
 
-    /// Whether it needs keys to be there before.
     pub(crate) fn needs_keys(&self) -> bool {
         matches!(
             self.kind,
@@ -143,7 +139,6 @@ impl Load {
         )
     }
 
-    /// What is written before the run, in words.
     pub(crate) fn written_before(&self) -> String {
         match self.kind {
             _ if self.needs_keys() => format!("{}, once", self.keys.in_words()),
@@ -152,11 +147,11 @@ impl Load {
         }
     }
 
-    /// Connects; one job per thread.
+    /// Opens the connections and returns one job per thread.
     pub(crate) fn open(&self, target: &Target) -> Result<Vec<Job>> {
         ensure!(
             self.keys.count > 0 && self.in_flight > 0,
-            "keys and requests in flight: at least one"
+            "--keys and --in-flight must be at least 1"
         );
         if self.kind == Kind::Connect {
             let job = |connection| -> Result<Job> {
@@ -218,7 +213,7 @@ impl Load {
         let Some(rate) = self.rate else {
             return Ok(Pace::Closed);
         };
-        ensure!(rate > 0.0, "a rate of {rate} requests per second");
+        ensure!(rate > 0.0, "--rate must be positive, got {rate}");
         Ok(Pace::Open(Duration::try_from_secs_f64(
             threads as f64 / rate,
         )?))
@@ -251,16 +246,16 @@ impl Load {
     }
 }
 
-/// Puts every key once, or goes through all of them again until there were `puts` puts.
+/// Makes `puts` puts, cycling through the keys in order.
 pub(crate) fn fill(keys: KeySpace, puts: u64, target: &Target) -> Result<()> {
     let connections = FILL_CONNECTIONS.min(puts);
     let request_bytes = keys.key_bytes + keys.value_bytes;
     let in_flight = (FILL_BYTES_MAX / request_bytes).clamp(1, FILL_IN_FLIGHT_MAX);
-    let made = Arc::new(AtomicU64::new(0));
+    let put_count = Arc::new(AtomicU64::new(0));
     let mut workloads: Vec<(&Endpoint, Box<dyn Workload>)> = Vec::new();
     for _ in 0..connections {
-        // All to one member: the order of the keys stays nearly the same from run to run.
-        let put = Put::in_order(keys, Arc::clone(&made));
+        // Use one member, so that the write order is nearly the same in every run.
+        let put = Put::in_order(keys, Arc::clone(&put_count));
         workloads.push((target.first()?, Box::new(put)));
     }
     let driver = Driver::open(workloads, in_flight, Pace::Closed)?;

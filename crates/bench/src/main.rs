@@ -1,21 +1,22 @@
-//! Load on any etcd endpoint, and two servers side by side.
+//! A load generator for any etcd endpoint, and benchmarks that compare two servers.
 //!
 //! ```text
 //! bench put --endpoints 127.0.0.1:2379 --connections 100 --in-flight 10
-//! bench put --rate 2000                      # open loop: fixed times, honest latency
+//! bench put --rate 2000                      # open loop: fixed request rate
 //! bench suite lone --quick --a ./etcd --b /usr/bin/etcd
 //! bench compare --a ./etcd --b /usr/bin/etcd --scenarios put,range
-//! bench table docs/benchmarks/2026-11-21-lone.json
+//! bench table results.json
 //! ```
 //!
-//! The generator must stay cheaper than what it measures, and says what it costs: one thread drives many connections
-//! over an HTTP/2 of its own ([`http2`]), requests are encoded before the run, and of answers only what a check needs is
-//! read. Every answer is checked ([`workload`]).
+//! The generator must cost less than the server, and reports its own CPU usage. One thread drives many
+//! connections over a minimal HTTP/2 client ([`http2`]). Requests are pre-encoded, and responses are parsed
+//! only as far as needed to validate them ([`workload`]).
 //!
-//! - [`load`] is what was asked for, [`target`] the servers it goes to, [`measure`] one run of it.
-//! - [`drive`] sends requests in a closed or open loop; [`fan_out`] does it for watchers.
-//! - [`suite`] has the scenarios, [`servers`] starts what they play on, [`compare`] plays them.
-//! - [`latency`] and [`tally`] count, [`usage`] asks the kernel, [`results`] is what is kept, [`page`] tells people.
+//! - [`load`] describes a load, [`target`] lists its servers, and [`measure`] runs it once.
+//! - [`drive`] sends requests in a closed or open loop, and [`fan_out`] drives watchers.
+//! - [`suite`] defines scenarios, [`servers`] starts the servers, and [`compare`] runs the rounds.
+//! - [`latency`], [`tally`] and [`usage`] collect statistics, [`results`] stores them, and [`page`] renders
+//!   reports.
 
 mod api;
 mod arguments;
@@ -59,7 +60,7 @@ fn main() -> ExitCode {
     match run(Arguments::parse().command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // Nothing is left to be done where this cannot be written.
+            // A failed write to stderr cannot be reported.
             let _ = writeln!(std::io::stderr(), "bench: {error:#}");
             ExitCode::FAILURE
         }
@@ -71,33 +72,33 @@ fn run(command: Command) -> Result<()> {
         return one(kind, load);
     }
     match command {
-        Command::Suite(asked) => {
-            // One that fails does not keep the others from being played.
-            let played: Vec<Result<()>> = asked
+        Command::Suite(args) => {
+            // Run the remaining suites even if one fails.
+            let outcomes: Vec<Result<()>> = args
                 .suites
                 .iter()
-                .map(|suite| play_suite(*suite, &asked.sides))
+                .map(|suite| play_suite(*suite, &args.sides))
                 .collect();
-            played.into_iter().collect()
+            outcomes.into_iter().collect()
         }
-        Command::Compare(asked) => {
-            let groups = suite::chosen(&asked.scenarios, asked.sides.size())?;
-            let name = asked.name.clone();
+        Command::Compare(args) => {
+            let groups = suite::chosen(&args.scenarios, args.sides.size())?;
+            let name = args.name.clone();
             let name = name.unwrap_or_else(|| format!("{}-compare", results::today()));
-            play(&asked.sides, &name, &groups)
+            play(&args.sides, &name, &groups)
         }
-        Command::Expire(asked) => expire(&asked),
+        Command::Expire(args) => expire(&args),
         Command::Scenarios => scenarios(),
-        Command::Join(asked) => {
-            let parts = asked.results.iter().map(|path| read(path));
+        Command::Join(args) => {
+            let parts = args.results.iter().map(|path| read(path));
             let joined = Results::join(parts.collect::<Result<_>>()?)?;
-            let title = asked.title.clone().unwrap_or(joined.title.clone());
+            let title = args.title.clone().unwrap_or(joined.title.clone());
             let joined = Results {
-                name: asked.name.clone(),
+                name: args.name.clone(),
                 title,
                 ..joined
             };
-            write(&joined, &asked.out)
+            write(&joined, &args.out)
         }
         Command::Table { results } => {
             write_page(&read(&results)?, results.parent().unwrap_or(Path::new("")))
@@ -106,15 +107,14 @@ fn run(command: Command) -> Result<()> {
     }
 }
 
-/// Runs one load on servers that are there.
-fn one(kind: Kind, asked: &LoadArguments) -> Result<()> {
-    let load = asked.load(kind)?;
-    let target = asked.target()?;
-    if load.needs_keys() && !asked.no_fill {
-        load::fill(load.keys, load.keys.count, &target).context("fill in keys")?;
+fn one(kind: Kind, args: &LoadArguments) -> Result<()> {
+    let load = args.load(kind)?;
+    let target = args.target()?;
+    if load.needs_keys() && !args.no_fill {
+        load::fill(load.keys, load.keys.count, &target).context("preload keys")?;
     }
-    let run = measure::run(&load, &target, asked.times()?)?;
-    if asked.json {
+    let run = measure::run(&load, &target, args.times()?)?;
+    if args.json {
         let both = serde_json::json!({ "load": load, "run": run });
         print(&format!("{both:#}\n"))?;
     } else {
@@ -122,18 +122,17 @@ fn one(kind: Kind, asked: &LoadArguments) -> Result<()> {
     }
     ensure!(
         run.operations > 0 || run.refused.is_empty(),
-        "the server refused all: {}",
+        "all requests failed: {}",
         run.refusal.unwrap_or_default()
     );
     Ok(())
 }
 
-/// Lets leases end on servers that are there.
-fn expire(asked: &ExpireArguments) -> Result<()> {
-    let (leases, rate) = (asked.leases, asked.rate);
-    let times = asked.times()?;
-    let outcome = suite::lease::expire(&asked.target()?, leases, asked.lead()?, rate, times)?;
-    if asked.json {
+fn expire(args: &ExpireArguments) -> Result<()> {
+    let (leases, rate) = (args.leases, args.rate);
+    let times = args.times()?;
+    let outcome = suite::lease::expire(&args.target()?, leases, args.lead()?, rate, times)?;
+    if args.json {
         return print(&format!("{:#}\n", serde_json::json!(outcome)));
     }
     for phase in &outcome.phases {
@@ -157,27 +156,24 @@ fn play_suite(suite: Suite, sides: &SideArguments) -> Result<()> {
     play(sides, &format!("{}-{name}", results::today()), &groups)
 }
 
-/// Plays scenarios on the servers that were named, and writes what came out.
-fn play(asked: &SideArguments, name: &str, groups: &[Group]) -> Result<()> {
-    let plan = asked.plan(name)?;
+fn play(args: &SideArguments, name: &str, groups: &[Group]) -> Result<()> {
+    let plan = args.plan(name)?;
     let results = compare::run(&plan, groups)?;
-    if let Some(folder) = &asked.out {
+    if let Some(folder) = &args.out {
         write(&results, folder)?;
     }
     print(&page::markdown(&results))?;
     let failed = |turn: &&results::Turn| turn.outcome.failure.is_some();
     let failed = results.turns.iter().filter(failed).count();
-    ensure!(failed == 0, "{failed} turns failed; the page says why");
+    ensure!(failed == 0, "{failed} rounds failed; see the report for details");
     Ok(())
 }
 
-/// Reads raw results.
 fn read(path: &Path) -> Result<Results> {
     let raw = fs::read(path).with_context(|| path.display().to_string())?;
     serde_json::from_slice(&raw).with_context(|| path.display().to_string())
 }
 
-/// Writes raw results with their page.
 fn write(results: &Results, folder: &Path) -> Result<()> {
     fs::create_dir_all(folder).with_context(|| folder.display().to_string())?;
     let raw = folder.join(format!("{}.json", results.name));
@@ -186,7 +182,7 @@ fn write(results: &Results, folder: &Path) -> Result<()> {
     write_page(results, folder)
 }
 
-/// Writes the page of some results and its charts.
+/// Writes the Markdown page and its charts.
 fn write_page(results: &Results, folder: &Path) -> Result<()> {
     let page = folder.join(format!("{}.md", results.name));
     fs::write(&page, page::markdown(results)).with_context(|| page.display().to_string())?;
@@ -197,7 +193,6 @@ fn write_page(results: &Results, folder: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Tells every scenario by name.
 fn scenarios() -> Result<()> {
     let mut text = String::new();
     for suite in Suite::value_variants() {
@@ -217,7 +212,7 @@ fn allow_many_files() {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
-    // Where it cannot be raised, opening a connection will say so.
+    // If this fails, connecting reports the error later.
     let _ = setrlimit(Resource::Nofile, limit);
 }
 

@@ -1,4 +1,4 @@
-//! One run: a window of time in which operations and CPU are counted together.
+//! Measures one run: operations and CPU time over the same window.
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal, Write};
@@ -15,59 +15,53 @@ use crate::tally::{Tally, Window};
 use crate::target::Target;
 use crate::usage::{Cpu, Memory, load_average, stolen_ms};
 
-/// How long it runs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Times {
-    /// Not counted.
     pub(crate) warm_up: Duration,
-    /// Counted.
+    /// The measured period.
     pub(crate) window: Duration,
 }
 
-/// What came out.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Run {
     pub(crate) seconds: f64,
     pub(crate) operations: u64,
     pub(crate) per_second: f64,
     pub(crate) latency_us: Percentiles,
-    /// Failed calls by gRPC code; they are no operations.
+    /// Failed calls by gRPC code. Not included in `operations`.
     pub(crate) refused: BTreeMap<u32, u64>,
-    /// What the server said to one of them.
+    /// One of the server's error messages.
     pub(crate) refusal: Option<String>,
-    /// Requests without an answer at the end.
+    /// Requests still outstanding at the end.
     pub(crate) unanswered: u64,
-    /// Operations that began again because something else was faster.
+    /// Retries after a conflicting write.
     pub(crate) conflicts: u64,
-    /// Events that watchers got beside the operations, per second.
+    /// Rate of events received by background watchers.
     pub(crate) events_per_second: f64,
-    /// Slices of the window, if they were asked for.
+    /// Per-slice results, if enabled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) timeline: Vec<Slice>,
     /// None if the server's process is not known.
     pub(crate) server: Option<ServerUse>,
     /// CPU of this tool per operation, in microseconds.
     pub(crate) generator_cpu_us: f64,
-    /// Of the machine, over the last minute: what else ran.
+    /// The one-minute load average, which reveals other activity on the machine.
     pub(crate) load_average: f64,
-    /// What the host of this machine took, where it took any.
+    /// CPU steal time, if there was any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) stolen: Option<Stolen>,
 }
 
-/// CPU time that the host of a virtual machine gave to others during a run, all cores added up. Nobody here runs then, so
-/// it shows as latency of whoever has requests.
+/// CPU time that the hypervisor withheld during a run, summed over all cores. It inflates latencies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Stolen {
-    /// In all, in milliseconds.
     pub(crate) total_ms: u64,
-    /// At most between two looks, which are 50 ms apart or, when the looking thread did not run either, more.
+    /// Largest increase between two samples, which are normally 50 ms apart.
     pub(crate) burst_ms: u64,
-    /// When that ended, in seconds after the start of the window.
+    /// End of that burst, in seconds since the start of the window.
     pub(crate) burst_at: f64,
 }
 
-/// A part of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Slice {
     /// Its end, in seconds after the start of the window.
@@ -76,20 +70,20 @@ pub(crate) struct Slice {
     pub(crate) latency_us: Percentiles,
 }
 
-/// What the server used: all its processes together.
+/// Resource usage summed over all server processes.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ServerUse {
     /// Per operation, in microseconds.
     pub(crate) cpu_us: f64,
-    /// The kernel's part of it.
+    /// The part of `cpu_us` spent in the kernel.
     pub(crate) cpu_system_us: f64,
     /// Cores kept busy.
     pub(crate) cores: f64,
-    /// At the end.
+    /// Sampled at the end of the run.
     pub(crate) memory: Memory,
 }
 
-/// CPU of both sides at one moment.
+/// CPU times of the servers and the generator at one instant.
 struct Look {
     at: Instant,
     server: Cpu,
@@ -106,18 +100,18 @@ impl Look {
     }
 }
 
-/// Runs a load whose keys are there.
+/// Any keys the load needs must be preloaded.
 pub(crate) fn run(load: &Load, target: &Target, times: Times) -> Result<Run> {
     let (run, ()) = run_during(load, target, times, |_| Ok(()))?;
     Ok(run)
 }
 
-/// Runs a load, and beside it something else, which is told the window and should wait for it.
+/// Runs `background` concurrently. It starts during the warm-up and is given the measurement window.
 pub(crate) fn run_during<T: Send>(
     load: &Load,
     target: &Target,
     times: Times,
-    beside: impl FnOnce(Window) -> Result<T> + Send,
+    background: impl FnOnce(Window) -> Result<T> + Send,
 ) -> Result<(Run, T)> {
     let jobs = load.open(target)?;
     let progress = AtomicU64::new(0);
@@ -127,25 +121,24 @@ pub(crate) fn run_during<T: Send>(
         until: from + times.window,
     };
     let panicked = |_| anyhow::anyhow!("a thread panicked");
-    let (tally, looks, other) = std::thread::scope(|scope| {
+    let (tally, samples, other) = std::thread::scope(|scope| {
         let progress = &progress;
-        let other = scope.spawn(move || beside(window));
+        let other = scope.spawn(move || background(window));
         let spawn = |job: crate::load::Job| scope.spawn(move || job(window, progress));
         let threads: Vec<_> = jobs.into_iter().map(spawn).collect();
         let failed = || threads.iter().any(ScopedJoinHandle::is_finished);
-        let looks = watch(window, &target.pids, progress, failed);
+        let samples = watch(window, &target.pids, progress, failed);
         let mut tally = Tally::default();
         for thread in threads {
             tally.merge(thread.join().map_err(panicked)??);
         }
         let other = other.join().map_err(panicked)??;
-        anyhow::Ok((tally, looks?, other))
+        anyhow::Ok((tally, samples?, other))
     })?;
-    let run = summarise(tally, &looks, &target.pids, load.slice_seconds)?;
+    let run = summarise(tally, &samples, &target.pids, load.slice_seconds)?;
     Ok((run, other))
 }
 
-/// Adds up what the host takes.
 struct Thief {
     seen_ms: u64,
     stolen: Stolen,
@@ -174,8 +167,8 @@ impl Thief {
     }
 }
 
-/// Sleeps through the run, shows how it goes on a terminal, looks at the CPU at both ends of the window, and
-/// at what the host takes in between.
+/// Waits out the run while showing progress. Samples CPU time at both ends of the window, and steal time
+/// throughout.
 fn watch(
     window: Window,
     server: &[u32],
@@ -185,30 +178,30 @@ fn watch(
     // Failures of the load are noticed, and stolen CPU time is sampled, this often.
     const STEP: Duration = Duration::from_millis(50);
     const LINES_EVERY: Duration = Duration::from_secs(1);
-    let mut screen = std::io::stderr();
-    let shows = screen.is_terminal();
+    let mut output = std::io::stderr();
+    let shows_progress = output.is_terminal();
     let mut first = None;
-    let mut thief = Thief::new();
+    let mut steal = Thief::new();
     let mut shown = (Instant::now(), 0);
     loop {
         let now = Instant::now();
         if first.is_none() && now >= window.from {
             first = Some(Look::now(server)?);
-            thief = Thief::new();
+            steal = Thief::new();
         }
-        thief.look(stolen_ms(), now.saturating_duration_since(window.from));
+        steal.look(stolen_ms(), now.saturating_duration_since(window.from));
         if now >= window.until || failed() {
             break;
         }
-        if shows && now >= shown.0 + LINES_EVERY {
+        if shows_progress && now >= shown.0 + LINES_EVERY {
             let count = progress.load(Ordering::Relaxed);
             let rate = (count - shown.1) as f64 / (now - shown.0).as_secs_f64();
             let left = window.until.saturating_duration_since(now).as_secs();
             write!(
-                screen,
-                "\r{count:>12} answers {rate:>10.0}/s {left:>4} s to go "
+                output,
+                "\r{count:>12} responses {rate:>10.0}/s {left:>4} s left "
             )?;
-            screen.flush()?;
+            output.flush()?;
             shown = (now, count);
         }
         let next = if first.is_none() {
@@ -218,24 +211,24 @@ fn watch(
         };
         std::thread::sleep(next.saturating_duration_since(now).min(STEP));
     }
-    if shows {
-        write!(screen, "\r{:60}\r", "")?;
+    if shows_progress {
+        write!(output, "\r{:60}\r", "")?;
     }
     let last = Look::now(server)?;
     let first = match first {
         Some(first) => first,
         None => Look::now(server)?,
     };
-    Ok((first, last, thief.found()))
+    Ok((first, last, steal.found()))
 }
 
 fn summarise(
     tally: Tally,
-    looks: &(Look, Look, Option<Stolen>),
+    samples: &(Look, Look, Option<Stolen>),
     server: &[u32],
     slice_seconds: Option<f64>,
 ) -> Result<Run> {
-    let (first, last, stolen) = looks;
+    let (first, last, stolen) = samples;
     let seconds = (last.at - first.at).as_secs_f64();
     let operations = tally.latencies.total();
     let per_operation = |microseconds: u64| microseconds as f64 / operations.max(1) as f64;
@@ -247,8 +240,8 @@ fn summarise(
         memory: Memory::of(server)?,
     };
     let slices = tally.slices.iter().enumerate();
-    let slice = |(place, latencies): (usize, &Latencies)| Slice {
-        until: (place + 1) as f64 * slice_seconds.unwrap_or_default(),
+    let slice = |(index, latencies): (usize, &Latencies)| Slice {
+        until: (index + 1) as f64 * slice_seconds.unwrap_or_default(),
         operations: latencies.total(),
         latency_us: latencies.percentiles(),
     };
@@ -278,19 +271,19 @@ mod tests {
 
     #[test]
     fn the_largest_burst_is_kept_with_its_time() {
-        let mut thief = Thief {
+        let mut tracker = Thief {
             seen_ms: 100,
             stolen: Stolen::default(),
         };
-        assert_eq!(thief.found(), None);
+        assert_eq!(tracker.found(), None);
         for (seen_ms, at) in [(100, 1), (110, 2), (150, 3), (160, 4)] {
-            thief.look(seen_ms, Duration::from_secs(at));
+            tracker.look(seen_ms, Duration::from_secs(at));
         }
         let expected = Stolen {
             total_ms: 60,
             burst_ms: 40,
             burst_at: 3.0,
         };
-        assert_eq!(thief.found(), Some(expected));
+        assert_eq!(tracker.found(), Some(expected));
     }
 }

@@ -1,4 +1,4 @@
-//! Waiting for sockets.
+//! A thin wrapper around epoll.
 
 use std::mem::MaybeUninit;
 use std::net::TcpStream;
@@ -9,13 +9,13 @@ use std::time::Duration;
 use anyhow::Result;
 use rustix::event::{PollFd, PollFlags, Timespec, epoll};
 
-/// Sockets told of in one call.
+/// Maximum events per `epoll_wait`.
 const READY_MAX: usize = 256;
 
-/// Waits shorter than this end on time; longer ones up to a millisecond late.
+/// Shorter timeouts are precise. Longer ones may overshoot by a millisecond.
 const EXACT_MAX: Duration = Duration::from_millis(100);
 
-/// Tells which of its sockets can be read, or written if that was asked for.
+/// Reports readable sockets, and writable ones on request.
 pub(crate) struct Poller {
     epoll: OwnedFd,
 }
@@ -27,9 +27,9 @@ impl Poller {
         })
     }
 
-    /// Watches a socket for something to read; `place` is what [`Poller::wait`] tells.
-    pub(crate) fn add(&self, socket: &TcpStream, place: usize) -> Result<()> {
-        let data = epoll::EventData::new_u64(place as u64);
+    /// [`Poller::wait`] reports `index` when the socket is readable.
+    pub(crate) fn add(&self, socket: &TcpStream, index: usize) -> Result<()> {
+        let data = epoll::EventData::new_u64(index as u64);
         Ok(epoll::add(
             &self.epoll,
             socket,
@@ -38,35 +38,33 @@ impl Poller {
         )?)
     }
 
-    /// Also wakes, or no longer wakes, when the socket takes more.
-    pub(crate) fn want_write(&self, socket: &TcpStream, place: usize, wanted: bool) -> Result<()> {
-        let data = epoll::EventData::new_u64(place as u64);
+    pub(crate) fn want_write(&self, socket: &TcpStream, index: usize, wanted: bool) -> Result<()> {
+        let data = epoll::EventData::new_u64(index as u64);
         let mut flags = epoll::EventFlags::IN;
         flags.set(epoll::EventFlags::OUT, wanted);
         Ok(epoll::modify(&self.epoll, socket, data, flags)?)
     }
 
-    /// Waits for sockets, at most so long. Their places are added to `places`, which is emptied first.
-    pub(crate) fn wait(&self, at_most: Duration, places: &mut Vec<usize>) -> Result<()> {
-        let mut timeout = Timespec::try_from(at_most)?;
-        places.clear();
-        if !at_most.is_zero() && at_most < EXACT_MAX {
-            // An epoll counts milliseconds, and a request of an open loop that leaves a half of one late would be
-            // told as a slow answer.
+    /// Waits up to `timeout`, and replaces `indexes` with those of the ready sockets.
+    pub(crate) fn wait(&self, timeout: Duration, indexes: &mut Vec<usize>) -> Result<()> {
+        let mut timespec = Timespec::try_from(timeout)?;
+        indexes.clear();
+        if !timeout.is_zero() && timeout < EXACT_MAX {
+            // epoll has millisecond resolution, and a late open-loop request would count as server latency.
             let mut any = [PollFd::new(&self.epoll, PollFlags::IN)];
-            match rustix::event::poll(&mut any, Some(&timeout)) {
-                Ok(_) => timeout = Timespec::default(),
+            match rustix::event::poll(&mut any, Some(&timespec)) {
+                Ok(_) => timespec = Timespec::default(),
                 Err(rustix::io::Errno::INTR) => return Ok(()),
                 Err(error) => return Err(error.into()),
             }
         }
         let mut space = [MaybeUninit::uninit(); READY_MAX];
-        let ready = match epoll::wait(&self.epoll, &mut space[..], Some(&timeout)) {
+        let ready = match epoll::wait(&self.epoll, &mut space[..], Some(&timespec)) {
             Ok((ready, _)) => ready,
             Err(rustix::io::Errno::INTR) => return Ok(()),
             Err(error) => return Err(error.into()),
         };
-        places.extend(ready.iter().map(|event| {
+        indexes.extend(ready.iter().map(|event| {
             // The event is packed: its data is copied before it is used.
             let data = event.data;
             data.u64() as usize
@@ -75,8 +73,8 @@ impl Poller {
     }
 }
 
-/// While it lives, waits of the thread that began it end when they are over. Otherwise the kernel may end them up to 50 µs
-/// later, to wake up less often, and a request of an open loop that leaves late is told as a slow answer.
+/// Minimizes the thread's timer slack until dropped. The default of 50 µs would delay open-loop requests and
+/// count as server latency.
 pub(crate) struct OnTime(());
 
 impl OnTime {
@@ -88,7 +86,7 @@ impl OnTime {
 
 impl Drop for OnTime {
     fn drop(&mut self) {
-        // Back to what the thread began with; processes that it starts later would inherit the other.
+        // Restore the default, because child processes inherit the slack.
         let _ = rustix::thread::set_current_timer_slack(None);
     }
 }

@@ -1,4 +1,4 @@
-//! Everything that was measured, and how: what is written as JSON, and all that pages and charts are made from.
+//! Raw results as stored in JSON. Reports and charts are derived from these alone.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -14,18 +14,18 @@ use crate::usage::Machine;
 /// The results of one command.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Results {
-    /// What the files are called.
+    /// Base name of the output files.
     pub(crate) name: String,
     pub(crate) title: String,
-    /// What a reader must know beside the numbers.
+    /// Free-form notes shown in the report.
     pub(crate) notes: Vec<String>,
     pub(crate) command: String,
-    /// Of the working copy that this tool was run in.
+    /// The Git commit of the working directory.
     pub(crate) commit: String,
     pub(crate) machine: Machine,
     /// One or two; the first is A.
     pub(crate) sides: Vec<Side>,
-    /// Flags that all servers had beside name, addresses, data directory and `--log-level=error`.
+    /// Extra flags passed to all servers.
     pub(crate) flags: Vec<String>,
     pub(crate) rounds: usize,
     pub(crate) warm_up_seconds: f64,
@@ -34,31 +34,29 @@ pub(crate) struct Results {
     pub(crate) turns: Vec<Turn>,
 }
 
-/// One of the servers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Side {
-    /// How tables call it.
+    /// The label used in reports.
     pub(crate) name: String,
-    /// What its binary says about itself.
+    /// Output of `--version`.
     pub(crate) version: Vec<String>,
 }
 
-/// Something to measure, under a name.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Scenario {
     pub(crate) name: String,
     pub(crate) what: String,
     pub(crate) members: usize,
-    /// Whether every turn has a new server; if not, all turns of one side have the same.
+    /// Whether each round starts new servers.
     pub(crate) is_fresh: bool,
-    /// What was written before.
+    /// Description of the preloaded data.
     pub(crate) written_before: String,
-    /// The load, where there is but one.
+    /// Set if the scenario consists of a single load.
     pub(crate) load: Option<Load>,
     pub(crate) figures: Vec<Figure>,
 }
 
-/// A number that is not about a load.
+/// Describes a scenario-specific metric, such as restart time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Figure {
     pub(crate) name: String,
@@ -66,21 +64,20 @@ pub(crate) struct Figure {
     pub(crate) unit: String,
 }
 
-/// One turn of one side.
+/// One round of a scenario on one server.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Turn {
     pub(crate) scenario: String,
     /// `a` or `b`.
     pub(crate) side: char,
-    /// From 1.
+    /// Starts at 1.
     pub(crate) round: usize,
     pub(crate) outcome: Outcome,
 }
 
-/// What came out of a turn.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Outcome {
-    /// Why there is nothing, if so.
+    /// The error, if the round failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) failure: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -91,25 +88,23 @@ pub(crate) struct Outcome {
     pub(crate) series: Vec<Series>,
 }
 
-/// A load under one condition.
+/// A run under one condition, such as "quiet" or "compaction".
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Phase {
-    /// Empty where there is but one.
+    /// Empty if the scenario has only one phase.
     pub(crate) name: String,
     pub(crate) run: Run,
 }
 
-/// A number over time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Series {
     pub(crate) name: String,
     pub(crate) unit: String,
-    /// Seconds and the number.
+    /// Time in seconds, and value.
     pub(crate) points: Vec<(f64, f64)>,
 }
 
 impl Outcome {
-    /// A load alone.
     pub(crate) fn of(run: Run) -> Self {
         Self::default().phase("", run)
     }
@@ -129,11 +124,11 @@ impl Outcome {
 }
 
 impl Results {
-    /// One of several, played apart on the same two servers. Turns of a scenario that comes again are more rounds of it.
+    /// Combines separately measured results. A repeated scenario adds rounds.
     ///
     /// # Errors
     ///
-    /// When there is none, or they are not of the same servers, flags and commit.
+    /// If `parts` is empty, or they differ in servers, flags, commit or machine.
     pub(crate) fn join(parts: Vec<Self>) -> Result<Self> {
         let mut parts = parts.into_iter();
         let mut all = parts.next().context("nothing to join")?;
@@ -141,7 +136,7 @@ impl Results {
             let same = part.sides == all.sides && part.flags == all.flags;
             ensure!(
                 same && part.commit == all.commit && part.machine == all.machine,
-                "{} is of other servers, flags, another commit or machine than {}",
+                "cannot join {} with {}: servers, flags, commit or machine differ",
                 part.name,
                 all.name
             );
@@ -169,7 +164,7 @@ impl Results {
         &['a', 'b'][..self.sides.len().min(2)]
     }
 
-    /// The names of the phases of a scenario, as they came.
+    /// In order of first appearance.
     pub(crate) fn phases(&self, scenario: &str) -> Vec<&str> {
         let mut names = Vec::new();
         let turns = self.turns.iter().filter(|turn| turn.scenario == scenario);
@@ -181,7 +176,6 @@ impl Results {
         names
     }
 
-    /// The turns of one side.
     pub(crate) fn turns(&self, scenario: &str, side: char) -> impl Iterator<Item = &Outcome> {
         let turns = self.turns.iter();
         turns
@@ -189,22 +183,21 @@ impl Results {
             .map(|turn| &turn.outcome)
     }
 
-    /// The middle of a number over all turns of one side; none if it was never measured.
+    /// Returns `None` if the phase was never measured on this side.
     pub(crate) fn median(
         &self,
         scenario: &str,
         phase: &str,
         side: char,
-        number: impl Fn(&Run) -> f64,
+        metric: impl Fn(&Run) -> f64,
     ) -> Option<f64> {
         let phases = self.turns(scenario, side).flat_map(|turn| &turn.phases);
         let numbers = phases
             .filter(|one| one.name == phase)
-            .map(|one| number(&one.run));
+            .map(|one| metric(&one.run));
         median(numbers.collect())
     }
 
-    /// The same of a figure.
     pub(crate) fn figure(&self, scenario: &str, name: &str, side: char) -> Option<f64> {
         let turns = self.turns(scenario, side);
         median(
@@ -215,7 +208,7 @@ impl Results {
     }
 }
 
-/// The middle of some numbers; none of none.
+/// Returns `None` if `numbers` is empty.
 pub(crate) fn median(mut numbers: Vec<f64>) -> Option<f64> {
     numbers.sort_by(f64::total_cmp);
     let middle = numbers.len() / 2;
@@ -226,7 +219,7 @@ pub(crate) fn median(mut numbers: Vec<f64>) -> Option<f64> {
     }
 }
 
-/// How this tool was called. Folders are left out: they belong to one machine.
+/// Returns this process's command line without machine-specific directories.
 pub(crate) fn command() -> String {
     let plain = |word: String| {
         let word = match word.rsplit_once('/') {
@@ -245,7 +238,7 @@ pub(crate) fn command() -> String {
     words.map(plain).collect::<Vec<_>>().join(" ")
 }
 
-/// The commit of the working copy here, marked if it was changed since; empty if there is none.
+/// Returns the output of `git describe --dirty`, or an empty string outside a repository.
 pub(crate) fn commit() -> String {
     let mut git = Command::new("git");
     git.args(["describe", "--always", "--dirty", "--abbrev=10"]);
@@ -261,7 +254,7 @@ pub(crate) fn today() -> String {
     date(since.unwrap_or_default().as_secs() / 86_400)
 }
 
-/// The date of a day since 1970, by the rule that a year begins in March and ends with the leap day.
+/// Formats days since 1970 as a date. Years start in March internally, so that the leap day comes last.
 fn date(day: u64) -> String {
     const DAYS_PER_ERA: u64 = 146_097;
     const MARCH_OF_YEAR_0: u64 = 719_468;
@@ -270,7 +263,7 @@ fn date(day: u64) -> String {
     let leap_days = of_era / 1460 - of_era / 36_524 + of_era / (DAYS_PER_ERA - 1);
     let year = (of_era - leap_days) / 365;
     let of_year = of_era - (365 * year + year / 4 - year / 100);
-    // Months from March on have 30.6 days on average, in a pattern that this line follows.
+    // From March on, every five months have 153 days.
     let month = (5 * of_year + 2) / 153;
     let of_month = of_year - (153 * month + 2) / 5 + 1;
     let (year, month) = match month {

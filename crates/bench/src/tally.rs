@@ -1,4 +1,4 @@
-//! What a run counts.
+//! Statistics collected during a run.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -6,7 +6,7 @@ use std::time::Instant;
 use crate::http2::CallEnd;
 use crate::latency::Latencies;
 
-/// The part of a run that counts: what comes before is warm-up.
+/// The measured part of a run, after the warm-up.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Window {
     pub(crate) from: Instant,
@@ -19,22 +19,22 @@ impl Window {
     }
 }
 
-/// What one thread counted, or all together.
+/// Statistics of one thread, or of all after merging.
 #[derive(Clone, Default)]
 pub(crate) struct Tally {
-    /// Of every operation that succeeded.
+    /// Successful operations only.
     pub(crate) latencies: Latencies,
     /// How many calls failed, by gRPC code.
     pub(crate) refused: BTreeMap<u32, u64>,
-    /// What the server said to one of them.
+    /// One of the server's error messages.
     pub(crate) refusal: Option<String>,
-    /// Requests that were due and got no answer in time.
+    /// Requests that were due but got no response in time.
     pub(crate) unanswered: u64,
-    /// Operations that began again because something else was faster.
+    /// Retries after a conflicting write.
     pub(crate) conflicts: u64,
-    /// Events that watchers got beside the operations.
+    /// Events received by background watchers.
     pub(crate) events: u64,
-    /// The latencies again by slices of the window, if that is asked for.
+    /// Latencies per time slice, if enabled.
     pub(crate) slices: Vec<Latencies>,
 }
 

@@ -7,21 +7,19 @@ use crate::endpoint::Endpoint;
 /// Endpoints, and the processes behind them if they run on this machine.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Target {
-    /// Connections are spread over them in turn.
+    /// Connections are assigned round-robin.
     pub(crate) endpoints: Vec<Endpoint>,
     /// Server processes whose CPU time and memory are measured; empty if unknown.
     pub(crate) pids: Vec<u32>,
 }
 
 impl Target {
-    /// Returns the first endpoint, for work that needs only one.
     pub(crate) fn first(&self) -> Result<&Endpoint> {
         self.of(0)
     }
 
-    /// Returns the endpoint that the connection with this number uses.
     pub(crate) fn of(&self, connection: usize) -> Result<&Endpoint> {
-        ensure!(!self.endpoints.is_empty(), "no endpoint");
+        ensure!(!self.endpoints.is_empty(), "no endpoints given");
         Ok(&self.endpoints[connection % self.endpoints.len()])
     }
 }

@@ -1,4 +1,4 @@
-//! What processes use, by the kernel's accounting.
+//! Reads CPU, memory and disk usage from the kernel.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,7 +8,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
-/// CPU time that a process has used since its start, in microseconds. The kernel tells it in steps of 10 ms.
+/// Cumulative CPU time in microseconds, with a resolution of 10 ms.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Cpu {
     pub(crate) user_us: u64,
@@ -16,7 +16,7 @@ pub(crate) struct Cpu {
 }
 
 impl Cpu {
-    /// Of processes, together.
+    /// Returns the sum over `pids`.
     pub(crate) fn of(pids: &[u32]) -> Result<Self> {
         let mut sum = Self::default();
         for pid in pids {
@@ -27,7 +27,6 @@ impl Cpu {
         Ok(sum)
     }
 
-    /// Of this process.
     pub(crate) fn own() -> Result<Self> {
         Self::read("self")
     }
@@ -39,7 +38,7 @@ impl Cpu {
     }
 
     fn parse(text: &str, ticks_per_second: u64) -> Option<Self> {
-        // The name may hold anything; after its last parenthesis come the state and then numbers.
+        // The process name may contain any character, so count fields from its last parenthesis.
         const USER: usize = 11;
         let (_, rest) = text.rsplit_once(')')?;
         let mut numbers = rest.split_ascii_whitespace().skip(USER);
@@ -53,7 +52,6 @@ impl Cpu {
         })
     }
 
-    /// What was used since an earlier look.
     pub(crate) fn since(self, earlier: Self) -> Self {
         Self {
             user_us: self.user_us.saturating_sub(earlier.user_us),
@@ -66,12 +64,11 @@ impl Cpu {
     }
 }
 
-/// CPU time of each thread that a process has, in nanoseconds: exact enough for one that does nothing.
+/// CPU time per thread in nanoseconds, precise enough to measure an idle process.
 #[derive(Debug, Default)]
 pub(crate) struct ThreadTimes(BTreeMap<u32, u64>);
 
 impl ThreadTimes {
-    /// Of processes, together.
     pub(crate) fn of(pids: &[u32]) -> Result<Self> {
         let mut times = Self::default();
         for pid in pids {
@@ -79,7 +76,7 @@ impl ThreadTimes {
             let threads = fs::read_dir(&folder).with_context(|| format!("read {folder}"))?;
             times.0.extend(threads.flatten().filter_map(|thread| {
                 let number = thread.file_name().to_str()?.parse().ok()?;
-                // One that has just ended has none.
+                // The thread may have just exited.
                 let text = fs::read_to_string(thread.path().join("schedstat")).ok()?;
                 Some((number, on_cpu_ns(&text)?))
             }));
@@ -87,7 +84,7 @@ impl ThreadTimes {
         Ok(times)
     }
 
-    /// What was used since an earlier look, in nanoseconds. Threads that have ended meanwhile do not count.
+    /// Ignores threads that have exited since `earlier`.
     pub(crate) fn since(&self, earlier: &Self) -> u64 {
         let used = |(thread, now): (&u32, &u64)| {
             now.saturating_sub(earlier.0.get(thread).copied().unwrap_or(0))
@@ -96,26 +93,23 @@ impl ThreadTimes {
     }
 }
 
-/// The time that a thread was running, by its `schedstat`.
 fn on_cpu_ns(text: &str) -> Option<u64> {
     text.split_ascii_whitespace().next()?.parse().ok()
 }
 
-/// Memory of processes, in bytes, added up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Memory {
-    /// Resident now.
     pub(crate) resident_bytes: u64,
-    /// The part of it that is the process's own and could only go to swap.
+    /// Resident memory that is not backed by a file.
     pub(crate) anonymous_bytes: u64,
-    /// The part of it that is pages of files: the kernel drops them when others need room.
+    /// Resident file pages, which the kernel can evict.
     pub(crate) mapped_bytes: u64,
-    /// Resident at most, since the start.
+    /// Peak resident size since the process started.
     pub(crate) peak_bytes: u64,
 }
 
 impl Memory {
-    /// Of processes, together.
+    /// Returns the sum over `pids`.
     pub(crate) fn of(pids: &[u32]) -> Result<Self> {
         let mut sum = Self::default();
         for pid in pids {
@@ -132,7 +126,7 @@ impl Memory {
         Ok(sum)
     }
 
-    /// The roll-up is exact and is told to the same user only; the status is close.
+    /// Prefers `smaps_rollup`, which is exact but readable only by the same user. `status` is approximate.
     fn parse(status: &str, rollup: &str) -> Self {
         let exact = line_bytes(rollup, "Rss:");
         let (resident_bytes, anonymous_bytes) = if exact > 0 {
@@ -149,10 +143,10 @@ impl Memory {
     }
 }
 
-/// The unit in which the kernel counts what files take, in bytes.
+/// The unit of `st_blocks`, in bytes.
 const BLOCK: u64 = 512;
 
-/// Bytes that a folder takes on the disk, with all that is below it. Files that vanish meanwhile do not count.
+/// Returns the allocated size, recursively. Ignores files deleted during the scan.
 pub(crate) fn disk_bytes(folder: &Path) -> u64 {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let of_entry = |entry: fs::DirEntry| match entry.metadata() {
@@ -163,12 +157,12 @@ pub(crate) fn disk_bytes(folder: &Path) -> u64 {
     entries.map(of_entry).sum()
 }
 
-/// Bytes that a file takes on the disk; 0 when it is not there.
+/// Returns the allocated size, or 0 if the file does not exist.
 pub(crate) fn file_disk_bytes(file: &Path) -> u64 {
     fs::metadata(file).map_or(0, |data| data.blocks() * BLOCK)
 }
 
-/// The number of a line like `VmRSS:   1234 kB`; 0 if there is none.
+/// Converts a line like `VmRSS: 1234 kB` to bytes. Returns 0 if it is missing.
 fn line_bytes(text: &str, name: &str) -> u64 {
     const KIB: u64 = 1024;
     let line = text.lines().find_map(|line| line.strip_prefix(name));
@@ -179,21 +173,20 @@ fn line_bytes(text: &str, name: &str) -> u64 {
         * KIB
 }
 
-/// How many threads of the whole machine wanted to run, over the last minute.
+/// Returns the one-minute load average.
 pub(crate) fn load_average() -> f64 {
     let text = fs::read_to_string("/proc/loadavg").unwrap_or_default();
     let first = text.split_ascii_whitespace().next();
     first.and_then(|number| number.parse().ok()).unwrap_or(0.0)
 }
 
-/// CPU time that the host of a virtual machine gave to others while this one wanted to run, since its start: all cores added
-/// up, in milliseconds. 0 where the kernel does not tell.
+/// Returns the steal time since boot, summed over all cores, or 0 if unavailable.
 pub(crate) fn stolen_ms() -> u64 {
     let text = fs::read_to_string("/proc/stat").unwrap_or_default();
     parse_stolen(&text).unwrap_or(0) * 1_000 / rustix::param::clock_ticks_per_second()
 }
 
-/// The ticks in the first line: user, nice, system, idle, iowait, irq, softirq, steal.
+/// The first line of `/proc/stat` lists user, nice, system, idle, iowait, irq, softirq and steal.
 fn parse_stolen(text: &str) -> Option<u64> {
     const STEAL: usize = 7;
     let numbers = text.lines().next()?.strip_prefix("cpu ")?;
@@ -201,7 +194,6 @@ fn parse_stolen(text: &str) -> Option<u64> {
     ticks.parse().ok()
 }
 
-/// The machine, in words that a table of results needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Machine {
     pub(crate) processor: String,
@@ -211,7 +203,6 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// This one.
     pub(crate) fn here() -> Self {
         let read = |path| fs::read_to_string(path).unwrap_or_default();
         let processors = read("/proc/cpuinfo");

@@ -1,10 +1,9 @@
-//! When requests of an open loop are due.
+//! Send times of open-loop requests.
 
 use std::time::{Duration, Instant};
 
 use super::Pace;
 
-/// The times at which requests of an open loop are due.
 pub(super) struct Due {
     interval: Option<Duration>,
     next: Instant,
@@ -12,7 +11,7 @@ pub(super) struct Due {
 }
 
 impl Due {
-    /// The first is due at `start`.
+    /// The first request is due at `start`.
     pub(super) fn from(pace: Pace, start: Instant) -> Self {
         Self {
             interval: match pace {
@@ -24,7 +23,6 @@ impl Due {
         }
     }
 
-    /// The time until the next is due.
     pub(super) fn wait(&self, now: Instant) -> Duration {
         match self.interval {
             Some(_) => self.next.saturating_duration_since(now),
@@ -32,7 +30,7 @@ impl Due {
         }
     }
 
-    /// The moment of the next one that is due.
+    /// Returns the next request's scheduled time if it has been reached.
     pub(super) fn next(&mut self, now: Instant) -> Option<Instant> {
         let interval = self.interval?;
         let due = self.next;
@@ -42,9 +40,9 @@ impl Due {
         })
     }
 
-    /// The connections take turns.
-    pub(super) fn place(&mut self, lanes: usize) -> usize {
-        self.lane = (self.lane + 1) % lanes;
+    /// Picks connections round-robin.
+    pub(super) fn place(&mut self, connections: usize) -> usize {
+        self.lane = (self.lane + 1) % connections;
         self.lane
     }
 }

@@ -22,12 +22,12 @@ pub(super) struct Lane {
     writes: bool,
 }
 
-/// A request that is wanted and not made yet.
+/// A request that is due but not yet sent.
 #[derive(Clone, Copy)]
 struct Wanted {
-    /// Since when its operation was due.
+    /// Start of the operation, for measuring latency.
     since: Instant,
-    /// The operation that it goes on with; none: a new one.
+    /// The operation this request continues, or `None` for a new one.
     follows: Option<u64>,
 }
 
@@ -55,8 +55,8 @@ impl Lane {
         })
     }
 
-    pub(super) fn register(&self, poller: &Poller, place: usize) -> Result<()> {
-        poller.add(self.connection.socket(), place)
+    pub(super) fn register(&self, poller: &Poller, index: usize) -> Result<()> {
+        poller.add(self.connection.socket(), index)
     }
 
     pub(super) fn want(&mut self, requests: usize, since: Instant) {
@@ -67,30 +67,28 @@ impl Lane {
         self.wanted.extend(std::iter::repeat_n(wanted, requests));
     }
 
-    /// Requests without an answer.
     pub(super) fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Requests that are not made yet.
     pub(super) fn wanted(&self) -> usize {
         self.wanted.len()
     }
 
-    /// Makes the requests that are wanted and have room, and writes.
-    pub(super) fn send(&mut self, place: usize, poller: &Poller, turn: &mut Turn) -> Result<()> {
+    /// Sends as many queued requests as the in-flight limit and flow control allow.
+    pub(super) fn send(&mut self, index: usize, poller: &Poller, state: &mut Turn) -> Result<()> {
         let outbox = &mut self.connection.outbox;
         let is_stream = self.waiting.is_in_order();
         while self.waiting.len() < self.in_flight_max
             && let Some(wanted) = self.wanted.front().copied()
-            && (!turn.closed || wanted.follows.is_some() || turn.more_wanted())
+            && (!state.closed || wanted.follows.is_some() || state.more_wanted())
             && outbox.has_room(self.request_bytes_max)
         {
             self.wanted.pop_front();
             let request = match wanted.follows {
                 Some(number) => self.workload.follow(number),
                 None => {
-                    turn.made += 1;
+                    state.made += 1;
                     self.workload.next()
                 }
             };
@@ -105,14 +103,13 @@ impl Lane {
         }
         let blocked = !self.connection.flush()?;
         if blocked != self.writes {
-            poller.want_write(self.connection.socket(), place, blocked)?;
+            poller.want_write(self.connection.socket(), index, blocked)?;
             self.writes = blocked;
         }
         Ok(())
     }
 
-    /// Takes the answers that came.
-    pub(super) fn receive(&mut self, turn: &mut Turn) -> Result<()> {
+    pub(super) fn receive(&mut self, state: &mut Turn) -> Result<()> {
         let Self {
             connection,
             workload,
@@ -131,27 +128,27 @@ impl Lane {
                 Event::End { stream, end } if end.code != 0 => {
                     ensure!(!in_order, "the stream {end}");
                     waiting.take(stream)?;
-                    refused(turn, wanted, end);
+                    refused(state, wanted, end);
                     None
                 }
                 Event::End { stream, .. } => Some(stream),
-                Event::Goodbye { .. } => bail!("the server says goodbye"),
+                Event::Goodbye { .. } => bail!("the server sent GOAWAY"),
             };
             if let Some(stream) = ended {
                 let request = waiting.take(stream)?;
                 match request.step {
-                    None => bail!("a call that succeeded without an answer"),
+                    None => bail!("call succeeded without a response message"),
                     Some(Step::Done) => {
-                        turn.answered(request.since);
-                        if turn.closed {
+                        state.answered(request.since);
+                        if state.closed {
                             wanted.push_back(Wanted {
-                                since: turn.now,
+                                since: state.now,
                                 follows: None,
                             });
                         }
                     }
                     Some(step) => {
-                        turn.tally.conflicts += u64::from(step == Step::Again);
+                        state.tally.conflicts += u64::from(step == Step::Again);
                         wanted.push_front(Wanted {
                             since: request.since,
                             follows: Some(request.number),
@@ -164,12 +161,12 @@ impl Lane {
     }
 }
 
-/// A call that failed is counted, and in a closed loop another one takes its place.
-fn refused(turn: &mut Turn, wanted: &mut VecDeque<Wanted>, end: CallEnd) {
-    turn.tally.refuse(end);
-    if turn.closed {
-        wanted.push_back(Wanted {
-            since: turn.now,
+/// In a closed loop, also queues a replacement.
+fn refused(state: &mut Turn, queued: &mut VecDeque<Wanted>, end: CallEnd) {
+    state.tally.refuse(end);
+    if state.closed {
+        queued.push_back(Wanted {
+            since: state.now,
             follows: None,
         });
     }

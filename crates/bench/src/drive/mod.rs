@@ -1,13 +1,12 @@
-//! One thread that keeps connections busy.
+//! The event loop of one load generator thread.
 //!
-//! **Closed loop:** each connection has a number of requests in flight; an answer makes the next request. Latency is
-//! from the request to its answer, and counts when the answer falls into the window. A server that stalls is asked
-//! less in that time: such numbers tell what it can do, not what users of a steady load feel.
+//! **Closed loop:** each response triggers the next request. Latency runs from request to response, and is
+//! recorded if the response falls in the measurement window. A stalled server gets fewer requests, so this
+//! measures capacity, not latency under steady load.
 //!
-//! **Open loop:** requests are due at fixed times, whatever the server does. Latency is from the moment the request
-//! was due, also when it had to wait for a place, and it counts when that moment falls into the window: a stall of a
-//! second is seen by every request that was due in it. Requests still without an answer some seconds after the
-//! end are reported.
+//! **Open loop:** requests are due at fixed times. Latency runs from the due time, including any queueing,
+//! and is recorded if the due time falls in the window. This avoids coordinated omission. Requests still
+//! unanswered after the drain timeout are reported.
 
 mod due;
 mod lane;
@@ -26,28 +25,25 @@ use crate::workload::Workload;
 use due::Due;
 use lane::Lane;
 
-/// How long answers are waited for after the end. Large requests on many connections take long, and what is still under
-/// way would disturb the next run.
+/// Time to wait for outstanding responses after the run, so that they do not affect the next one.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The longest wait for sockets, so that the end is not missed.
+/// Maximum poll timeout, so that the end of the run is noticed.
 const WAIT_MAX: Duration = Duration::from_millis(100);
 
-/// When requests are made.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Pace {
-    /// Whenever an answer came.
+    /// Each response triggers a request.
     Closed,
-    /// One after each interval, over all connections of the thread.
+    /// One request per interval, across all connections of the thread.
     Open(Duration),
 }
 
-/// When it ends.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Extent {
     /// At the end of a window.
     Time(Window),
-    /// After so many requests, all of which must succeed.
+    /// After this many requests, all of which must succeed.
     Count(u64),
 }
 
@@ -60,73 +56,73 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
-    /// Connects once per workload, to the endpoint beside it; each connection has up to `in_flight` requests in flight.
+    /// Opens one connection per endpoint and workload pair, each with up to `in_flight` outstanding requests.
     pub(crate) fn open(
         workloads: Vec<(&Endpoint, Box<dyn Workload>)>,
         in_flight: usize,
         pace: Pace,
     ) -> Result<Self> {
         let poller = Poller::new()?;
-        let mut lanes = Vec::new();
+        let mut connections = Vec::new();
         for (endpoint, workload) in workloads {
-            let lane = Lane::open(endpoint, workload, in_flight)?;
-            lane.register(&poller, lanes.len())?;
-            lanes.push(lane);
+            let connection = Lane::open(endpoint, workload, in_flight)?;
+            connection.register(&poller, connections.len())?;
+            connections.push(connection);
         }
-        ensure!(!lanes.is_empty(), "at least one connection is needed");
+        ensure!(!connections.is_empty(), "at least one connection is needed");
         Ok(Self {
-            lanes,
+            lanes: connections,
             poller,
             pace,
             slice: None,
         })
     }
 
-    /// Also counts by slices of the window.
+    /// Also records latencies per time slice of this length.
     pub(crate) fn slice(&mut self, length: Duration) -> Result<()> {
-        ensure!(!length.is_zero(), "slices of nothing");
+        ensure!(!length.is_zero(), "slice length must be positive");
         self.slice = Some(length);
         Ok(())
     }
 
-    /// Runs to the end; answers are added to `progress`.
-    pub(crate) fn run(mut self, extent: Extent, progress: &AtomicU64) -> Result<Tally> {
+    /// Runs until the stop condition is met, adding completed operations to `progress`.
+    pub(crate) fn run(mut self, stop: Extent, progress: &AtomicU64) -> Result<Tally> {
         let _on_time = match self.pace {
             Pace::Open(_) => Some(OnTime::begin()?),
             Pace::Closed => None,
         };
-        let mut turn = Turn::new(extent, self.pace);
-        turn.slice = self.slice;
+        let mut state = Turn::new(stop, self.pace);
+        state.slice = self.slice;
         let mut due = Due::from(self.pace, Instant::now());
         let mut ready = Vec::new();
         if matches!(self.pace, Pace::Closed) {
-            for lane in &mut self.lanes {
-                lane.want(lane.in_flight_max, turn.now);
+            for connection in &mut self.lanes {
+                connection.want(connection.in_flight_max, state.now);
             }
         }
         let all: Vec<usize> = (0..self.lanes.len()).collect();
-        self.send(&all, &mut turn)?;
-        while !self.is_done(&turn) {
+        self.send(&all, &mut state)?;
+        while !self.is_done(&state) {
             self.poller
-                .wait(due.wait(turn.now).min(WAIT_MAX), &mut ready)?;
-            turn.now = Instant::now();
-            turn.answers = 0;
-            for place in &ready {
-                self.lanes[*place].receive(&mut turn)?;
+                .wait(due.wait(state.now).min(WAIT_MAX), &mut ready)?;
+            state.now = Instant::now();
+            state.answers = 0;
+            for index in &ready {
+                self.lanes[*index].receive(&mut state)?;
             }
-            while let Some(since) = due.next(turn.last_due()) {
-                let place = due.place(self.lanes.len());
-                self.lanes[place].want(1, since);
-                ready.push(place);
+            while let Some(since) = due.next(state.last_due()) {
+                let index = due.place(self.lanes.len());
+                self.lanes[index].want(1, since);
+                ready.push(index);
             }
-            self.send(&ready, &mut turn)?;
-            progress.fetch_add(turn.answers, Ordering::Relaxed);
+            self.send(&ready, &mut state)?;
+            progress.fetch_add(state.answers, Ordering::Relaxed);
         }
-        let late = |lane: &Lane| if turn.closed { 0 } else { lane.wanted() };
-        let waiting = |lane: &Lane| lane.waiting() + late(lane);
-        turn.tally.unanswered = self.lanes.iter().map(|lane| waiting(lane) as u64).sum();
-        if let Extent::Count(count) = extent {
-            let tally = &turn.tally;
+        let late = |connection: &Lane| if state.closed { 0 } else { connection.wanted() };
+        let waiting = |connection: &Lane| connection.waiting() + late(connection);
+        state.tally.unanswered = self.lanes.iter().map(|connection| waiting(connection) as u64).sum();
+        if let Extent::Count(count) = stop {
+            let tally = &state.tally;
             ensure!(
                 tally.latencies.total() == count,
                 "{} of {count} requests succeeded; refused: {:?}",
@@ -134,45 +130,44 @@ impl Driver {
                 tally.refusal
             );
         }
-        Ok(turn.tally)
+        Ok(state.tally)
     }
 
-    fn send(&mut self, places: &[usize], turn: &mut Turn) -> Result<()> {
-        for place in places {
-            self.lanes[*place].send(*place, &self.poller, turn)?;
+    fn send(&mut self, indexes: &[usize], state: &mut Turn) -> Result<()> {
+        for index in indexes {
+            self.lanes[*index].send(*index, &self.poller, state)?;
         }
         Ok(())
     }
 
-    fn is_done(&self, turn: &Turn) -> bool {
-        if turn.more_wanted() {
+    fn is_done(&self, state: &Turn) -> bool {
+        if state.more_wanted() {
             return false;
         }
-        let idle = |lane: &Lane| lane.waiting() == 0 && (lane.wanted() == 0 || turn.closed);
-        match turn.extent {
-            Extent::Time(window) if turn.now >= window.until + DRAIN_TIMEOUT => true,
+        let idle = |connection: &Lane| connection.waiting() == 0 && (connection.wanted() == 0 || state.closed);
+        match state.extent {
+            Extent::Time(window) if state.now >= window.until + DRAIN_TIMEOUT => true,
             _ => self.lanes.iter().all(idle),
         }
     }
 }
 
-/// What the lanes share while one batch of answers is taken.
+/// State shared by the connections of one thread.
 struct Turn {
     now: Instant,
     extent: Extent,
     closed: bool,
     slice: Option<Duration>,
-    /// Requests made so far.
     made: u64,
     answers: u64,
     tally: Tally,
 }
 
 impl Turn {
-    fn new(extent: Extent, pace: Pace) -> Self {
+    fn new(stop: Extent, pace: Pace) -> Self {
         Self {
             now: Instant::now(),
-            extent,
+            extent: stop,
             closed: matches!(pace, Pace::Closed),
             slice: None,
             made: 0,
@@ -181,7 +176,6 @@ impl Turn {
         }
     }
 
-    /// Whether new requests are to be made.
     fn more_wanted(&self) -> bool {
         match self.extent {
             Extent::Time(window) => self.now < window.until,
@@ -189,7 +183,7 @@ impl Turn {
         }
     }
 
-    /// Requests of an open loop that are due until then are to be made.
+    /// Open-loop requests due by this time must be sent.
     fn last_due(&self) -> Instant {
         match self.extent {
             Extent::Time(window) => self.now.min(window.until),
@@ -208,12 +202,12 @@ impl Turn {
         }
         self.tally.latencies.add(self.now - since);
         if let Some(length) = self.slice {
-            let place = (moment - window.from).div_duration_f64(length) as usize;
+            let index = (moment - window.from).div_duration_f64(length) as usize;
             let slices = &mut self.tally.slices;
-            if slices.len() <= place {
-                slices.resize_with(place + 1, Latencies::default);
+            if slices.len() <= index {
+                slices.resize_with(index + 1, Latencies::default);
             }
-            slices[place].add(self.now - since);
+            slices[index].add(self.now - since);
         }
     }
 }
@@ -229,25 +223,25 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
     const MILLISECOND: Duration = Duration::from_millis(1);
 
-    /// A server that answers after a millisecond, but not at all between 300 and 700 ms. What a second looks like to a
-    /// user with one request in flight.
+    /// Simulates one second with one request in flight. The server responds in 1 ms, but stalls from 300 to
+    /// 700 ms.
     fn a_second_with_a_stall(pace: Pace) -> Turn {
         let start = Instant::now();
         let window = Window {
             from: start,
             until: start + SECOND,
         };
-        let (stalls, goes_on) = (start + 300 * MILLISECOND, start + 700 * MILLISECOND);
-        let answer = |asked: Instant| {
-            let answered = asked + MILLISECOND;
-            let late = answered > stalls && answered < goes_on;
+        let (stalls, resumes) = (start + 300 * MILLISECOND, start + 700 * MILLISECOND);
+        let response = |sent: Instant| {
+            let answered = sent + MILLISECOND;
+            let late = answered > stalls && answered < resumes;
             if late {
-                goes_on + MILLISECOND
+                resumes + MILLISECOND
             } else {
                 answered
             }
         };
-        let mut turn = Turn::new(Extent::Time(window), pace);
+        let mut state = Turn::new(Extent::Time(window), pace);
         let mut due = Due::from(pace, start);
         let mut free = start;
         loop {
@@ -256,18 +250,18 @@ mod tests {
                 Pace::Open(_) => due.next(window.until).unwrap(),
             };
             if since >= window.until {
-                return turn;
+                return state;
             }
-            free = answer(since.max(free));
-            turn.now = free;
-            turn.answered(since);
+            free = response(since.max(free));
+            state.now = free;
+            state.answered(since);
         }
     }
 
     #[test]
     fn an_open_loop_tells_of_every_request_that_was_due_in_a_stall() {
         let found = a_second_with_a_stall(Pace::Open(2 * MILLISECOND)).tally;
-        // 500 were due; those of 400 ms waited, and those behind them while the line got shorter.
+        // Of 500 requests, those due during the stall or while its backlog drained were delayed.
         assert_eq!(found.latencies.total(), 500);
         let found = found.latencies.percentiles();
         assert!(found.p50 > 50_000.0, "{found:?}");

@@ -1,4 +1,4 @@
-//! Which answer belongs to which request.
+//! Matches responses to requests.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -7,22 +7,21 @@ use anyhow::{Context, Result};
 
 use crate::workload::Step;
 
-/// A request without an answer.
 #[derive(Clone, Copy)]
 pub(super) struct Request {
     pub(super) number: u64,
     pub(super) since: Instant,
-    /// What its answer meant for the operation, once that came.
+    /// The operation's next step, set when the response arrives.
     pub(super) step: Option<Step>,
 }
 
-/// The requests of a connection that have no answer yet.
+/// The outstanding requests of a connection.
 ///
-/// Streams of calls are numbered 1, 3, 5, …: a queue with holes finds each without searching. On one stream, answers
-/// come in order.
+/// Unary calls use streams 1, 3, 5, …, so a queue with holes gives constant-time lookup. Responses on a
+/// streaming call arrive in order.
 pub(super) struct Waiting {
     requests: VecDeque<Option<Request>>,
-    /// Stream of the first of them; `None` if they are answered in order.
+    /// Stream ID of the first request, or `None` for a streaming call.
     first: Option<u32>,
     open: usize,
 }
@@ -74,23 +73,21 @@ impl Waiting {
         }
     }
 
-    /// The request that this stream answers.
     pub(super) fn front_or(&mut self, stream: u32) -> Result<&mut Request> {
-        let place = self.place(stream);
-        let request = self.requests.get_mut(place).and_then(Option::as_mut);
-        request.context("an answer that nobody asked for")
+        let index = self.place(stream);
+        let request = self.requests.get_mut(index).and_then(Option::as_mut);
+        request.context("received a response without a matching request")
     }
 
-    /// Forgets it.
     pub(super) fn take(&mut self, stream: u32) -> Result<Request> {
-        let place = self.place(stream);
-        let request = self.requests.get_mut(place).and_then(Option::take);
+        let index = self.place(stream);
+        let request = self.requests.get_mut(index).and_then(Option::take);
         self.open -= usize::from(request.is_some());
         while let Some(None) = self.requests.front() {
             self.requests.pop_front();
             self.first = self.first.map(|first| first + 2);
         }
-        request.context("an answer that nobody asked for")
+        request.context("received a response without a matching request")
     }
 }
 

@@ -1,4 +1,4 @@
-//! Watchers that only listen, while somebody else is measured.
+//! Watchers that consume events while another load is measured.
 
 use std::time::{Duration, Instant};
 
@@ -8,19 +8,19 @@ use super::stream::{Answer, Streams, all_keys};
 use crate::tally::{Tally, Window};
 use crate::target::Target;
 
-/// The longest wait for sockets, so that the end is not missed.
+/// Maximum poll timeout, so that the end of the run is noticed.
 const WAIT_MAX: Duration = Duration::from_millis(100);
 
-/// Watchers that all watch the same.
+/// Watchers on the same key range.
 pub(crate) struct Audience(Streams);
 
 impl Audience {
-    /// Creates `watchers` watchers on `streams` streams, each on its own connection, evenly.
+    /// Spreads `watchers` watchers on all keys evenly over `streams` connections.
     pub(crate) fn open(target: &Target, streams: usize, watchers: usize) -> Result<Self> {
         Self::of_range(target, streams, watchers, all_keys())
     }
 
-    /// The same for a range: its first key, and its end, which is not part of it.
+    /// Like `open`, for a half-open key range.
     pub(crate) fn of_range(
         target: &Target,
         streams: usize,
@@ -30,34 +30,34 @@ impl Audience {
         Ok(Self(Streams::open(target, streams, watchers, range)?))
     }
 
-    /// Takes events until the window ends; counts those that come within it.
+    /// Receives events until the window ends, and counts those within it.
     pub(crate) fn listen(mut self, window: Window) -> Result<Tally> {
         let mut tally = Tally::default();
         while Instant::now() < window.until {
-            let came = self.take()?;
+            let received = self.take()?;
             if window.holds(Instant::now()) {
-                tally.events += came;
+                tally.events += received;
             }
         }
         Ok(tally)
     }
 
-    /// Takes what has come, or waits a moment for something. Returns the number of events.
+    /// Waits briefly for events and returns how many arrived.
     pub(crate) fn take(&mut self) -> Result<u64> {
         let mut ready = Vec::new();
         self.0.poller.wait(WAIT_MAX, &mut ready)?;
-        let mut came = 0;
-        for place in ready {
-            let stream = &mut self.0.all[place];
+        let mut received = 0;
+        for index in ready {
+            let stream = &mut self.0.all[index];
             let watchers = stream.watchers();
             stream.connection.receive(|event, _| {
-                let answer = Answer::read(event)?;
-                ensure!(answer.watch < watchers, "an event for an unknown watcher");
-                came += answer.events as u64;
+                let response = Answer::read(event)?;
+                ensure!(response.watch < watchers, "received an event for an unknown watcher");
+                received += response.events as u64;
                 Ok(())
             })?;
-            self.0.write(place)?;
+            self.0.write(index)?;
         }
-        Ok(came)
+        Ok(received)
     }
 }

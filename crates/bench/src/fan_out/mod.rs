@@ -1,8 +1,8 @@
-//! One put, many watchers.
+//! Measures watch fan-out: one put delivered to many watchers.
 //!
-//! Every watcher watches all keys. A round is one put; the next begins when the put is answered and every watcher has
-//! its event. Each event is one operation, and its latency is from the put's request to the event's arrival. A
-//! watcher that gets none, two or the wrong one ends the run.
+//! The next put starts once the previous one is acknowledged and every watcher has its event. Each event
+//! counts as an operation, with latency measured from sending the put. A missing, duplicated or unexpected
+//! event fails the run.
 
 mod audience;
 mod stream;
@@ -22,7 +22,7 @@ use stream::{Answer, SILENCE_MAX, Streams, all_keys};
 /// Streams with watchers, and a connection that puts.
 pub(crate) struct FanOut {
     streams: Streams,
-    /// By stream and watch id: the round of the last event.
+    /// Number of the last put seen, by stream and watch ID.
     rounds: Vec<Vec<u64>>,
     writer: Connection,
     put: Put,
@@ -30,7 +30,6 @@ pub(crate) struct FanOut {
     watchers: usize,
 }
 
-/// The put that is under way.
 struct Round {
     number: u64,
     since: Instant,
@@ -39,7 +38,7 @@ struct Round {
 }
 
 impl FanOut {
-    /// Creates `watchers` watchers on `streams` streams, each on its own connection, evenly.
+    /// Spreads `watchers` watchers evenly over `streams` connections.
     pub(crate) fn open(target: &Target, streams: usize, watchers: usize, put: Put) -> Result<Self> {
         let streams = Streams::open(target, streams, watchers, all_keys())?;
         let writer = Connection::open(target.first()?, put.paths())?;
@@ -66,13 +65,13 @@ impl FanOut {
                 self.streams.poller.wait(SILENCE_MAX, &mut ready)?;
                 ensure!(
                     !ready.is_empty(),
-                    "round {number}: {} of {} events came, then silence",
+                    "put {number}: timed out after receiving {} of {} events",
                     round.events,
                     self.watchers
                 );
                 let before = round.events;
-                for place in &ready {
-                    self.receive(*place, &mut round, window, &mut tally)?;
+                for index in &ready {
+                    self.receive(*index, &mut round, window, &mut tally)?;
                 }
                 progress.fetch_add((round.events - before) as u64, Ordering::Relaxed);
             }
@@ -84,7 +83,7 @@ impl FanOut {
         let request = self.put.next();
         self.writer.outbox.call(request.path, request.message);
         let since = Instant::now();
-        ensure!(self.writer.flush()?, "the server does not take a put");
+        ensure!(self.writer.flush()?, "cannot send a put: the socket buffer is full");
         Ok(Round {
             number,
             since,
@@ -95,26 +94,26 @@ impl FanOut {
 
     fn receive(
         &mut self,
-        place: usize,
+        index: usize,
         round: &mut Round,
         window: Window,
         tally: &mut Tally,
     ) -> Result<()> {
-        let Some(stream) = self.streams.all.get_mut(place) else {
+        let Some(stream) = self.streams.all.get_mut(index) else {
             return self.receive_put(round);
         };
         let now = Instant::now();
-        let rounds = &mut self.rounds[place];
+        let rounds = &mut self.rounds[index];
         stream.connection.receive(|event, _| {
-            let answer = Answer::read(event)?;
+            let response = Answer::read(event)?;
             let last = rounds
-                .get_mut(answer.watch)
-                .context("an event for an unknown watcher")?;
-            ensure!(answer.events == 1, "{} events in one round", answer.events);
+                .get_mut(response.watch)
+                .context("received an event for an unknown watcher")?;
+            ensure!(response.events == 1, "expected one event per put, got {}", response.events);
             ensure!(
                 *last + 1 == round.number,
-                "watcher {} got an event of round {} after that of {last}",
-                answer.watch,
+                "watcher {} got the event of put {} after that of put {last}",
+                response.watch,
                 round.number
             );
             *last = round.number;
@@ -124,7 +123,7 @@ impl FanOut {
             }
             Ok(())
         })?;
-        self.streams.write(place)
+        self.streams.write(index)
     }
 
     fn receive_put(&mut self, round: &mut Round) -> Result<()> {
@@ -139,9 +138,9 @@ impl FanOut {
                 round.put_answered = true;
                 Ok(())
             }
-            Event::Goodbye { .. } => bail!("the server says goodbye"),
+            Event::Goodbye { .. } => bail!("the server sent GOAWAY"),
         })?;
-        // Acknowledgements of the server's pings, the rest of a large put.
+        // Sends ping acknowledgements and the remainder of a large put.
         self.writer.flush()?;
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Watch streams, each on a connection of its own, all of whose watchers watch the same keys.
+//! Watch streams on one key range, each with its own connection.
 
 use std::time::{Duration, Instant};
 
@@ -14,10 +14,10 @@ use crate::keys;
 use crate::poller::Poller;
 use crate::target::Target;
 
-/// How long the creation of the watchers, or a round of events, may go without any news.
+/// Maximum wait for the next create response or event.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// The first key, and the end, which is not part of it.
+/// Start key and exclusive end.
 pub(super) type KeyRange = (Vec<u8>, Vec<u8>);
 
 /// All keys of all loads.
@@ -25,16 +25,15 @@ pub(super) fn all_keys() -> KeyRange {
     (keys::PREFIX.as_bytes().to_vec(), keys::range_end())
 }
 
-/// The streams, at their places in a poller.
+/// A stream's index is also its poller token.
 pub(super) struct Streams {
     pub(super) poller: Poller,
     pub(super) all: Vec<Stream>,
 }
 
-/// One of them.
 pub(super) struct Stream {
     pub(super) connection: Connection,
-    /// Watchers that were asked for.
+    /// Number of create requests sent.
     asked: usize,
     created: usize,
     wanted: usize,
@@ -42,7 +41,7 @@ pub(super) struct Stream {
 }
 
 impl Streams {
-    /// Creates `watchers` watchers of a range of keys on `streams` streams, evenly.
+    /// Spreads `watchers` watchers on `range` evenly over `streams` connections.
     pub(super) fn open(
         target: &Target,
         streams: usize,
@@ -55,15 +54,15 @@ impl Streams {
         );
         let poller = Poller::new()?;
         let mut all = Vec::new();
-        for place in 0..streams {
-            let mut connection = Connection::open(target.of(place)?, &[api::WATCH])?;
+        for index in 0..streams {
+            let mut connection = Connection::open(target.of(index)?, &[api::WATCH])?;
             connection.outbox.begin_long_call();
-            poller.add(connection.socket(), place)?;
+            poller.add(connection.socket(), index)?;
             all.push(Stream {
                 connection,
                 asked: 0,
                 created: 0,
-                wanted: watchers / streams + usize::from(place < watchers % streams),
+                wanted: watchers / streams + usize::from(index < watchers % streams),
                 writes: false,
             });
         }
@@ -84,33 +83,32 @@ impl Streams {
         let create = create.encode_to_vec();
         let mut ready: Vec<usize> = (0..self.all.len()).collect();
         let mut missing: usize = self.all.iter().map(|stream| stream.wanted).sum();
-        let mut heard = Instant::now();
+        let mut last_activity = Instant::now();
         while missing > 0 {
-            for place in &ready {
-                self.all[*place].create(&create);
-                self.write(*place)?;
+            for index in &ready {
+                self.all[*index].create(&create);
+                self.write(*index)?;
             }
             self.poller.wait(SILENCE_MAX, &mut ready)?;
             let now = Instant::now();
             ensure!(
-                !ready.is_empty() || now < heard + SILENCE_MAX,
-                "no answer to the creation of watchers"
+                !ready.is_empty() || now < last_activity + SILENCE_MAX,
+                "timed out creating watchers"
             );
-            heard = now;
-            for place in &ready {
-                missing -= self.all[*place].receive_created()?;
+            last_activity = now;
+            for index in &ready {
+                missing -= self.all[*index].receive_created()?;
             }
         }
         Ok(())
     }
 
-    /// Writes what waits on one of them.
-    pub(super) fn write(&mut self, place: usize) -> Result<()> {
-        let stream = &mut self.all[place];
+    pub(super) fn write(&mut self, index: usize) -> Result<()> {
+        let stream = &mut self.all[index];
         let blocked = !stream.connection.flush()?;
         if blocked != stream.writes {
             let socket = stream.connection.socket();
-            self.poller.want_write(socket, place, blocked)?;
+            self.poller.want_write(socket, index, blocked)?;
             stream.writes = blocked;
         }
         Ok(())
@@ -118,12 +116,11 @@ impl Streams {
 }
 
 impl Stream {
-    /// How many watchers it has.
     pub(super) fn watchers(&self) -> usize {
         self.created
     }
 
-    /// Asks for as many watchers as there is room for.
+    /// Queues as many as flow control allows.
     fn create(&mut self, request: &[u8]) {
         while self.asked < self.wanted && self.connection.outbox.has_room(request.len()) {
             self.connection.outbox.send_long(request);
@@ -135,13 +132,13 @@ impl Stream {
         let before = self.created;
         let created = &mut self.created;
         self.connection.receive(|event, _| {
-            let answer = Answer::read(event)?;
-            ensure!(answer.created, "an event before any put");
+            let response = Answer::read(event)?;
+            ensure!(response.created, "received a watch event before any put");
             ensure!(
-                answer.watch == *created,
-                "watcher {} was created as {}",
+                response.watch == *created,
+                "expected watch ID {}, got {}",
                 *created,
-                answer.watch
+                response.watch
             );
             *created += 1;
             Ok(())
@@ -150,7 +147,6 @@ impl Stream {
     }
 }
 
-/// What one answer on a watch stream says.
 #[derive(Default)]
 pub(super) struct Answer {
     pub(super) watch: usize,
@@ -168,20 +164,20 @@ impl Answer {
         let message = match event {
             Event::Message { message, .. } => message,
             Event::End { end, .. } => bail!("a watch stream {end}"),
-            Event::Goodbye { .. } => bail!("the server says goodbye"),
+            Event::Goodbye { .. } => bail!("the server sent GOAWAY"),
         };
-        let mut answer = Self::default();
+        let mut response = Self::default();
         let mut fields = Fields(message);
         while let Some((number, value)) = fields.next()? {
             match number {
-                WATCH_ID => answer.watch = usize::try_from(value.number())?,
-                CREATED => answer.created = value.number() != 0,
-                CANCELED => answer.canceled = value.number() != 0,
-                EVENTS => answer.events += 1,
+                WATCH_ID => response.watch = usize::try_from(value.number())?,
+                CREATED => response.created = value.number() != 0,
+                CANCELED => response.canceled = value.number() != 0,
+                EVENTS => response.events += 1,
                 _ => {}
             }
         }
-        ensure!(!answer.canceled, "watcher {} was cancelled", answer.watch);
-        Ok(answer)
+        ensure!(!response.canceled, "watcher {} was cancelled", response.watch);
+        Ok(response)
     }
 }

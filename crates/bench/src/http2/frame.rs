@@ -1,14 +1,14 @@
-//! Frame headers and the numbers of RFC 9113.
+//! Frame headers and constants from RFC 9113.
 
 /// Bytes of a frame header.
 pub(super) const HEADER_BYTES: usize = 9;
-/// Largest payload that a receiver takes unless it says otherwise; neither side here does.
+/// The default maximum frame size, which this client always uses.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 16_384;
-/// What a client sends first.
+/// The client connection preface.
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// Window of a stream and of a connection before anybody changes it, in bytes.
+/// Initial flow-control window of streams and connections.
 pub(super) const WINDOW_BYTES: i64 = 65_535;
-/// The largest window there may be, in bytes.
+/// Maximum flow-control window.
 pub(super) const WINDOW_BYTES_MAX: i64 = (1 << 31) - 1;
 
 pub(super) const DATA: u8 = 0;
@@ -19,7 +19,7 @@ pub(super) const PING: u8 = 6;
 pub(super) const GOAWAY: u8 = 7;
 pub(super) const WINDOW_UPDATE: u8 = 8;
 
-/// The code of a reset without a reason.
+/// Error code of a graceful reset.
 pub(super) const NO_ERROR: u32 = 0;
 
 /// On SETTINGS and PING.
@@ -38,10 +38,8 @@ pub(super) const SETTING_ENABLE_PUSH: u16 = 2;
 pub(super) const SETTING_MAX_CONCURRENT_STREAMS: u16 = 3;
 pub(super) const SETTING_INITIAL_WINDOW_SIZE: u16 = 4;
 
-/// A frame header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
-    /// Bytes that follow.
     pub(super) payload_bytes: usize,
     pub(super) kind: u8,
     pub(super) flags: u8,
@@ -50,7 +48,7 @@ pub(super) struct Header {
 }
 
 impl Header {
-    /// The header at the start of `bytes`, if it is all there.
+    /// Parses the header at the start of `bytes`, or returns `None` if it is incomplete.
     pub(super) fn read(bytes: &[u8]) -> Option<Self> {
         let header: &[u8; HEADER_BYTES] = bytes.first_chunk()?;
         let [a, b, c, kind, flags, stream @ ..] = *header;

@@ -1,6 +1,7 @@
-//! Header compression (RFC 7541): the blocks we send, and the gRPC status of what comes back.
+//! HPACK (RFC 7541): encodes request headers and extracts the gRPC status from responses.
 //!
-//! Both dynamic tables are in use, as with any ordinary client: without them a server would spell out every trailer.
+//! Uses both dynamic tables like an ordinary client. Otherwise the server would have to send every trailer as
+//! a literal.
 
 use std::collections::VecDeque;
 
@@ -9,13 +10,13 @@ use anyhow::{Context, Result, ensure};
 use super::huffman;
 use crate::endpoint::Endpoint;
 
-/// Size of a dynamic table unless the other side lowers it, in bytes.
+/// Default size of a dynamic table.
 pub(super) const TABLE_BYTES: usize = 4096;
 
-/// What an entry costs beside its name and value.
+/// Added to the name and value lengths to get an entry's size.
 const ENTRY_OVERHEAD_BYTES: usize = 32;
 
-/// Who calls, for the server's metrics.
+/// Identifies this tool in the server's metrics.
 const USER_AGENT: &str = concat!("kvorum-bench/", env!("CARGO_PKG_VERSION"));
 
 /// The names of the static table, from index 1.
@@ -88,20 +89,19 @@ const STATIC_STATUS_OK: usize = 8;
 /// The indexes of all `:status` entries.
 const STATIC_STATUS: std::ops::RangeInclusive<usize> = 8..=14;
 
-/// The header blocks of the calls of one connection.
+/// Encodes the request headers of one connection.
 ///
-/// The first call of all fills the server's table, the first of each other method adds its path; all later blocks only
-/// point there. The table has, newest first: the paths but the oldest in reverse order, the headers that all calls
-/// share, and the oldest path.
+/// The first call adds its path and the shared headers to the server's dynamic table. The first call of each
+/// other method adds its path. Later calls use only indexes.
 pub(super) struct CallBlocks {
     paths: Vec<String>,
-    /// A static index that says the scheme.
+    /// The `:scheme` header as a static table index.
     scheme: u8,
-    /// What all calls share, beside method and scheme.
+    /// Headers common to all calls, other than method and scheme.
     shared: Vec<Header>,
-    /// The places of `paths` in the order in which they entered the table.
+    /// Indexes into `paths`, in the order they entered the table.
     added: Vec<usize>,
-    /// By path: the block once it is in the table.
+    /// The cached block for each path that is in the table.
     blocks: Vec<Option<Vec<u8>>>,
 }
 
@@ -110,11 +110,10 @@ const NEWEST: usize = STATIC_NAMES.len() + 1;
 const METHOD_POST: u8 = 0x83;
 const SCHEME_HTTP: u8 = 0x86;
 const SCHEME_HTTPS: u8 = 0x87;
-/// A header with a name of the static table, or with one that is spelled out (0), that enters the dynamic table.
+/// Literal with incremental indexing. The low bits are the name's index, or 0 for a literal name.
 const ADD_WITH_NAME: u8 = 0x40;
 const NAME_PATH: u8 = 4;
 
-/// A header that calls share.
 struct Header {
     name: HeaderName,
     value: String,
@@ -127,7 +126,6 @@ enum HeaderName {
 }
 
 impl CallBlocks {
-    /// For calls to these methods.
     pub(super) fn new(paths: &[&str], endpoint: &Endpoint) -> Self {
         use HeaderName::{Spelled, Static};
         const NAME_AUTHORITY: u8 = 1;
@@ -162,7 +160,7 @@ impl CallBlocks {
         }
     }
 
-    /// Appends the block of the next call to the method at this place. Every block must be sent, and in this order.
+    /// Appends the header block for `paths[path]`. Every block must be sent, in order.
     pub(super) fn write(&mut self, path: usize, out: &mut Vec<u8>) {
         if let Some(block) = &self.blocks[path] {
             out.extend_from_slice(block);
@@ -177,8 +175,8 @@ impl CallBlocks {
         } else {
             out.extend(self.shared());
         }
-        for place in 0..self.added.len() {
-            self.blocks[self.added[place]] = Some(self.later_block(place));
+        for index in 0..self.added.len() {
+            self.blocks[self.added[index]] = Some(self.later_block(index));
         }
     }
 
@@ -195,16 +193,16 @@ impl CallBlocks {
         }
     }
 
-    /// Pointers to the shared headers, oldest first.
+    /// Oldest first.
     fn shared(&self) -> impl Iterator<Item = u8> {
         let newest = NEWEST + self.added.len() - 1;
         (newest..newest + self.shared.len()).rev().map(pointer)
     }
 
-    /// The block of the path that entered the table as number `place`.
-    fn later_block(&self, place: usize) -> Vec<u8> {
-        let newer = self.added.len() - 1 - place;
-        let path = match place {
+    /// Returns the fully indexed block for the path `added[index]`.
+    fn later_block(&self, index: usize) -> Vec<u8> {
+        let newer = self.added.len() - 1 - index;
+        let path = match index {
             0 => NEWEST + newer + self.shared.len(),
             _ => NEWEST + newer,
         };
@@ -214,14 +212,13 @@ impl CallBlocks {
     }
 }
 
-/// A header that is in a table at this index.
 fn pointer(index: usize) -> u8 {
     const INDEXED: u8 = 0x80;
-    assert!(index < 127, "a connection has a handful of methods");
+    assert!(index < 127, "header index must fit in one byte");
     INDEXED | index as u8
 }
 
-/// A string without Huffman's code, behind its length.
+/// Writes a length-prefixed string without Huffman coding.
 fn plain_string(text: &str, out: &mut Vec<u8>) {
     const PREFIX_MAX: usize = 127;
     if text.len() < PREFIX_MAX {
@@ -238,14 +235,14 @@ fn plain_string(text: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(text.as_bytes());
 }
 
-/// What a header block says about a call.
+/// The status fields of a header block.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Head {
-    /// The answer is an HTTP error, which no gRPC server sends.
+    /// The HTTP status is not 200, which a gRPC server never sends.
     pub(super) http_error: bool,
-    /// `grpc-status`, if there.
+    /// `grpc-status`, if present.
     pub(super) grpc_status: Option<u32>,
-    /// `grpc-message`, percent-encoded as it came.
+    /// `grpc-message`, still percent-encoded.
     pub(super) grpc_message: String,
 }
 
@@ -294,7 +291,7 @@ impl Entry {
     }
 }
 
-/// Reads the header blocks of one connection, in order: each may change the table for the next.
+/// Blocks must be decoded in order, because each may change the dynamic table.
 pub(super) struct Decoder {
     /// Newest first.
     table: VecDeque<Entry>,
@@ -313,7 +310,6 @@ impl Default for Decoder {
 }
 
 impl Decoder {
-    /// Reads one block.
     pub(super) fn decode(&mut self, block: &[u8]) -> Result<Head> {
         let mut head = Head::default();
         let mut rest = block;
@@ -329,7 +325,7 @@ impl Decoder {
                 let size = integer(&mut rest, 5)?;
                 ensure!(
                     size <= TABLE_BYTES,
-                    "header table of {size} bytes, at most {TABLE_BYTES}"
+                    "header table size {size} exceeds {TABLE_BYTES} bytes"
                 );
                 self.table_bytes_max = size;
                 self.evict();
@@ -346,10 +342,10 @@ impl Decoder {
             let entry = self
                 .table
                 .get(place)
-                .context("header index past the table")?;
+                .context("header index is out of range")?;
             return head.take(entry.name, &entry.value);
         }
-        ensure!(index > 0, "header index 0");
+        ensure!(index > 0, "header index 0 is invalid");
         if STATIC_STATUS.contains(&index) {
             head.http_error = index != STATIC_STATUS_OK;
         }
@@ -365,7 +361,7 @@ impl Decoder {
             let entry = self
                 .table
                 .get(place)
-                .context("header index past the table")?;
+                .context("header index is out of range")?;
             (entry.name, entry.name_bytes)
         } else {
             let name = STATIC_NAMES[index - 1];
@@ -394,11 +390,11 @@ impl Decoder {
     }
 }
 
-/// A number whose first part is in the low `prefix_bits` of the next byte.
+/// Reads an HPACK integer with a prefix of `prefix_bits` bits.
 fn integer(rest: &mut &[u8], prefix_bits: u32) -> Result<usize> {
-    /// More would be numbers that no block here needs.
+    /// Enough for any valid response.
     const CONTINUATION_BYTES_MAX: u32 = 4;
-    let cut = "header block ends in a number";
+    let cut = "header block has a truncated integer";
     let (first, after) = rest.split_first().context(cut)?;
     *rest = after;
     let prefix_max = (1_usize << prefix_bits) - 1;
@@ -406,15 +402,15 @@ fn integer(rest: &mut &[u8], prefix_bits: u32) -> Result<usize> {
     if value < prefix_max {
         return Ok(value);
     }
-    for place in 0..CONTINUATION_BYTES_MAX {
+    for index in 0..CONTINUATION_BYTES_MAX {
         let (byte, after) = rest.split_first().context(cut)?;
         *rest = after;
-        value += usize::from(byte & 0x7f) << (7 * place);
+        value += usize::from(byte & 0x7f) << (7 * index);
         if byte & 0x80 == 0 {
             return Ok(value);
         }
     }
-    anyhow::bail!("header block with an overlong number")
+    anyhow::bail!("header block has an oversized integer")
 }
 
 fn string(rest: &mut &[u8]) -> Result<String> {
@@ -422,10 +418,10 @@ fn string(rest: &mut &[u8]) -> Result<String> {
     let bytes = integer(rest, 7)?;
     let (text, after) = rest
         .split_at_checked(bytes)
-        .context("header block ends in a string")?;
+        .context("header block has a truncated string")?;
     *rest = after;
     if is_huffman {
-        huffman::decode(text).context("header string that is not printable")
+        huffman::decode(text).context("invalid or unsupported Huffman code in a header")
     } else {
         Ok(String::from_utf8_lossy(text).into_owned())
     }
@@ -440,7 +436,7 @@ mod tests {
     #[test]
     fn status_is_found_in_literals_and_later_in_the_table() {
         let mut decoder = Decoder::default();
-        // grpc-status: 0, added to the table, in plain letters.
+        // grpc-status: 0 as a literal with indexing.
         let mut block = vec![0x88, 0x40, 11];
         block.extend_from_slice(b"grpc-status");
         block.extend_from_slice(&[1, b'0']);
@@ -450,7 +446,7 @@ mod tests {
         };
         assert_eq!(decoder.decode(&block).unwrap(), ok);
         assert_eq!(decoder.decode(&[0xbe]).unwrap(), ok);
-        // The same name from the table, another value, not added.
+        // Indexed name with a new value, without indexing.
         let refused = decoder.decode(&[0x0f, 47, 1, b'8']).unwrap();
         assert_eq!(refused.grpc_status, Some(8));
         assert_eq!(decoder.decode(&[0xbe]).unwrap(), ok);
@@ -490,7 +486,7 @@ mod tests {
             &endpoint,
             &["127.0.0.1:1", "application/grpc", USER_AGENT, "trailers"],
         );
-        // Tokens may be longer than a length of one byte tells.
+        // A long token needs a multi-byte length.
         let token = "t".repeat(700);
         endpoint.token = Some(token.clone());
         let shared = [
@@ -519,7 +515,7 @@ mod tests {
             blocks.write(path, &mut block);
             decoder.decode(&block).unwrap();
             lengths.push(block.len());
-            // Whatever points to the table points to a path and to what all share.
+            // Indexes must resolve to the path and the shared headers.
             let values = block.iter().filter(|byte| **byte >= 0xbe);
             let values: Vec<_> = values
                 .map(|byte| {

@@ -1,10 +1,9 @@
-//! The Huffman code of header strings (RFC 7541, appendix B), for the characters that headers have.
+//! HPACK's Huffman code (RFC 7541, appendix B), limited to printable characters.
 //!
-//! The code is canonical: codes of one length are consecutive numbers in the order of their characters, and the first
-//! of a longer length continues where the shorter ones ended. So the lengths alone tell the code.
+//! The code is canonical, so it can be derived from the code lengths alone.
 
-/// The printable characters by the length of their code in bits, each list in order. Lengths above 15 belong to bytes
-/// that no header of a gRPC answer contains but one: the backslash, which is missing here.
+/// Characters grouped by code length in bits. The backslash is the only printable character with a longer
+/// code, and is not supported.
 const BY_LENGTH: &[(u32, &[u8])] = &[
     (5, b"012aceiost"),
     (6, b" %-./3456789=A_bdfghlmnpru"),
@@ -32,7 +31,7 @@ pub(super) fn decode(bytes: &[u8]) -> Option<String> {
             held += 8;
         }
         let Some((length, character)) = first_character(bits, held) else {
-            // What is left may only be padding: fewer than eight ones.
+            // The remaining bits must be padding: fewer than eight, all ones.
             let padding = (1_u64 << held.min(63)) - 1;
             return (held < 8 && bits & padding == padding).then_some(text);
         };
@@ -42,7 +41,7 @@ pub(super) fn decode(bytes: &[u8]) -> Option<String> {
     }
 }
 
-/// The character that the highest of the `held` bits spell.
+/// Decodes the top of the `held` buffered bits. Returns the code length and the character.
 fn first_character(bits: u64, held: u32) -> Option<(u32, u8)> {
     let mut first_code: u64 = 0;
     let mut length_before = 0;
@@ -55,7 +54,7 @@ fn first_character(bits: u64, held: u32) -> Option<(u32, u8)> {
         let code = bits >> (held - length);
         if let Some(character) = code
             .checked_sub(first_code)
-            .and_then(|place| characters.get(place as usize))
+            .and_then(|index| characters.get(index as usize))
         {
             return Some((*length, *character));
         }

@@ -1,4 +1,4 @@
-//! What comes from the server.
+//! Parses frames from the server.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,32 +9,29 @@ use super::frame::{self, Header};
 use super::hpack::{self, Decoder, Head};
 use super::outbox::Outbox;
 
-/// Bytes taken in one read. A frame with its header always fits.
+/// Size of the read buffer. Always holds at least one full frame.
 const READ_BYTES: usize = 64 * 1024;
 
-/// Bytes before a gRPC message: a flag and the length.
+/// The gRPC message prefix: compression flag and length.
 const PREFIX_BYTES: usize = 5;
 
-/// The largest answer taken, in bytes; a guard against a wrong length.
+/// Guards against a corrupt length prefix.
 const MESSAGE_BYTES_MAX: usize = 1 << 30;
 
-/// Something about a call.
 #[derive(Debug)]
 pub(crate) enum Event<'a> {
-    /// A message came.
     Message { stream: u32, message: &'a [u8] },
-    /// The call is over; nothing more comes on its stream.
+    /// The call has finished.
     End { stream: u32, end: CallEnd },
-    /// The server takes no more calls on this connection; those on later streams were not looked at.
+    /// The server accepts no new calls, and has not processed streams after `last_stream`.
     Goodbye { last_stream: u32 },
 }
 
-/// How a call ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CallEnd {
-    /// The gRPC code; 0: it succeeded.
+    /// The gRPC status code; 0 means success.
     pub(crate) code: u32,
-    /// What the server says about a failure.
+    /// The server's error message.
     pub(crate) text: String,
 }
 
@@ -44,21 +41,21 @@ impl fmt::Display for CallEnd {
     }
 }
 
-/// Bytes read and not understood yet.
+/// Buffers received bytes and turns complete frames into events.
 #[derive(Default)]
 pub(super) struct Inbox {
     bytes: Vec<u8>,
-    /// The part of `bytes` that is filled and not parsed.
+    /// `bytes[start..end]` is received but not yet parsed.
     start: usize,
     end: usize,
     decoder: Decoder,
     has_settings: bool,
-    /// Messages of which a part has come, by stream, with their prefix.
+    /// Incomplete messages by stream, including their prefix.
     partial: BTreeMap<u32, Vec<u8>>,
 }
 
 impl Inbox {
-    /// Where the next read goes.
+    /// Returns the buffer for the next read.
     pub(super) fn space(&mut self) -> &mut [u8] {
         self.bytes.resize(READ_BYTES, 0);
         self.bytes.copy_within(self.start..self.end, 0);
@@ -67,25 +64,24 @@ impl Inbox {
         &mut self.bytes[self.end..]
     }
 
-    /// So much was read there.
     pub(super) fn filled(&mut self, bytes: usize) {
         self.end += bytes;
     }
 
-    /// Whether the server has said how it wants to be spoken to.
+    /// Whether the server's SETTINGS frame has arrived.
     pub(super) fn has_settings(&self) -> bool {
         self.has_settings
     }
 
-    /// Takes every frame that is whole.
+    /// Handles all complete frames in the buffer.
     pub(super) fn parse(
         &mut self,
         outbox: &mut Outbox,
-        mut on: impl FnMut(Event<'_>, &mut Outbox) -> Result<()>,
+        mut on_event: impl FnMut(Event<'_>, &mut Outbox) -> Result<()>,
     ) -> Result<()> {
-        // Taken out, so that messages can be handed on where they lie.
+        // Move the buffer out so that events can borrow from it.
         let bytes = std::mem::take(&mut self.bytes);
-        let result = self.parse_frames(&bytes, outbox, &mut on);
+        let result = self.parse_frames(&bytes, outbox, &mut on_event);
         self.bytes = bytes;
         result
     }
@@ -94,12 +90,12 @@ impl Inbox {
         &mut self,
         bytes: &[u8],
         outbox: &mut Outbox,
-        on: &mut impl FnMut(Event<'_>, &mut Outbox) -> Result<()>,
+        on_event: &mut impl FnMut(Event<'_>, &mut Outbox) -> Result<()>,
     ) -> Result<()> {
         while let Some(header) = Header::read(&bytes[self.start..self.end]) {
             ensure!(
                 header.payload_bytes <= frame::PAYLOAD_BYTES_MAX,
-                "a frame of {} bytes, at most {}",
+                "frame of {} bytes exceeds the limit of {}",
                 header.payload_bytes,
                 frame::PAYLOAD_BYTES_MAX
             );
@@ -109,7 +105,7 @@ impl Inbox {
                 break;
             }
             self.start = next;
-            self.frame(header, &bytes[payload..next], outbox, on)?;
+            self.frame(header, &bytes[payload..next], outbox, on_event)?;
         }
         Ok(())
     }
@@ -119,33 +115,33 @@ impl Inbox {
         header: Header,
         payload: &[u8],
         outbox: &mut Outbox,
-        on: &mut impl FnMut(Event<'_>, &mut Outbox) -> Result<()>,
+        on_event: &mut impl FnMut(Event<'_>, &mut Outbox) -> Result<()>,
     ) -> Result<()> {
         let stream = header.stream;
         let has = |flag| header.flags & flag != 0;
         match header.kind {
             frame::DATA => {
-                ensure!(!has(frame::PADDED), "a padded frame");
+                ensure!(!has(frame::PADDED), "padded frames are not supported");
                 outbox.received(stream, payload.len());
-                self.data(stream, payload, outbox, on)?;
+                self.data(stream, payload, outbox, on_event)?;
                 if has(frame::END_STREAM) {
-                    bail!("a call that ends without a status");
+                    bail!("call ended without a gRPC status");
                 }
             }
             frame::HEADERS => {
                 ensure!(
                     has(frame::END_HEADERS) && !has(frame::PADDED) && !has(frame::PRIORITY),
-                    "headers in several frames, padded or with a priority"
+                    "HEADERS with continuation, padding or priority are not supported"
                 );
                 let head = self.decoder.decode(payload)?;
-                ensure!(!head.http_error, "an answer with an HTTP error");
+                ensure!(!head.http_error, "the server responded with an HTTP error");
                 if has(frame::END_STREAM) {
-                    self.end(stream, head, outbox, on)?;
+                    self.end(stream, head, outbox, on_event)?;
                 }
             }
             frame::RST_STREAM => {
                 let code = number(payload)?;
-                // Comes behind a whole answer: the server had it before it had seen that the request was over.
+                // Follows a complete response if the server replied before it saw the end of the request.
                 if code == frame::NO_ERROR {
                     return Ok(());
                 }
@@ -155,13 +151,13 @@ impl Inbox {
                 };
                 self.partial.remove(&stream);
                 outbox.ended(stream);
-                on(Event::End { stream, end }, outbox)?;
+                on_event(Event::End { stream, end }, outbox)?;
             }
             frame::SETTINGS if !has(frame::ACK) => self.settings(payload, outbox)?,
             frame::PING if !has(frame::ACK) => outbox.acknowledge(frame::PING, payload),
             frame::GOAWAY => {
                 let last_stream = number(payload)?;
-                on(Event::Goodbye { last_stream }, outbox)?;
+                on_event(Event::Goodbye { last_stream }, outbox)?;
             }
             frame::WINDOW_UPDATE => outbox.window_opened(stream, number(payload)?),
             _ => {}
@@ -174,19 +170,19 @@ impl Inbox {
         stream: u32,
         payload: &[u8],
         outbox: &mut Outbox,
-        on: &mut impl FnMut(Event<'_>, &mut Outbox) -> Result<()>,
+        on_event: &mut impl FnMut(Event<'_>, &mut Outbox) -> Result<()>,
     ) -> Result<()> {
         let mut rest = payload;
         if let Some(mut partial) = self.partial.remove(&stream) {
             partial.extend_from_slice(rest);
-            let whole = whole_messages(&partial, stream, outbox, on)?;
+            let whole = whole_messages(&partial, stream, outbox, on_event)?;
             partial.drain(..whole);
             if !partial.is_empty() {
                 self.partial.insert(stream, partial);
             }
             return Ok(());
         }
-        let whole = whole_messages(rest, stream, outbox, on)?;
+        let whole = whole_messages(rest, stream, outbox, on_event)?;
         rest = &rest[whole..];
         if !rest.is_empty() {
             let mut partial = Vec::with_capacity(message_end(rest)?.unwrap_or(PREFIX_BYTES));
@@ -201,11 +197,11 @@ impl Inbox {
         stream: u32,
         head: Head,
         outbox: &mut Outbox,
-        on: &mut impl FnMut(Event<'_>, &mut Outbox) -> Result<()>,
+        on_event: &mut impl FnMut(Event<'_>, &mut Outbox) -> Result<()>,
     ) -> Result<()> {
         ensure!(
             !self.partial.contains_key(&stream),
-            "a call that ends in the middle of a message"
+            "call ended in the middle of a message"
         );
         let code = head.grpc_status.context("trailers without grpc-status")?;
         let end = CallEnd {
@@ -213,7 +209,7 @@ impl Inbox {
             text: head.grpc_message,
         };
         outbox.ended(stream);
-        on(Event::End { stream, end }, outbox)
+        on_event(Event::End { stream, end }, outbox)
     }
 
     fn settings(&mut self, payload: &[u8], outbox: &mut Outbox) -> Result<()> {
@@ -237,39 +233,39 @@ impl Inbox {
     }
 }
 
-/// Hands on every message that is whole. Returns the bytes they took.
+/// Returns the number of bytes consumed.
 fn whole_messages(
     bytes: &[u8],
     stream: u32,
     outbox: &mut Outbox,
-    on: &mut impl FnMut(Event<'_>, &mut Outbox) -> Result<()>,
+    on_event: &mut impl FnMut(Event<'_>, &mut Outbox) -> Result<()>,
 ) -> Result<usize> {
     let mut done = 0;
     while let Some(end) = message_end(&bytes[done..])?
         && let Some(message) = bytes.get(done + PREFIX_BYTES..done + end)
     {
         done += end;
-        on(Event::Message { stream, message }, outbox)?;
+        on_event(Event::Message { stream, message }, outbox)?;
     }
     Ok(done)
 }
 
-/// Bytes of the message that begins here, prefix included, as far as its prefix is there.
+/// Returns `None` if the prefix is incomplete.
 fn message_end(bytes: &[u8]) -> Result<Option<usize>> {
     let Some([compressed, length @ ..]) = bytes.first_chunk::<PREFIX_BYTES>() else {
         return Ok(None);
     };
-    ensure!(*compressed == 0, "a compressed message");
+    ensure!(*compressed == 0, "compressed messages are not supported");
     let length = u32::from_be_bytes(*length) as usize;
     ensure!(
         length <= MESSAGE_BYTES_MAX,
-        "a message of {length} bytes, at most {MESSAGE_BYTES_MAX}"
+        "message of {length} bytes exceeds the limit of {MESSAGE_BYTES_MAX}"
     );
     Ok(Some(length + PREFIX_BYTES))
 }
 
 fn number(payload: &[u8]) -> Result<u32> {
-    let bytes = payload.first_chunk().context("a frame that is too short")?;
+    let bytes = payload.first_chunk().context("frame payload is too short")?;
     Ok(u32::from_be_bytes(*bytes))
 }
 
@@ -292,12 +288,11 @@ mod tests {
         out.extend_from_slice(payload);
     }
 
-    /// What is understood of `bytes` when they come in pieces of `piece` bytes.
-    fn events(bytes: &[u8], piece: usize) -> anyhow::Result<Vec<String>> {
+    fn events(bytes: &[u8], chunk_bytes: usize) -> anyhow::Result<Vec<String>> {
         let mut inbox = Inbox::default();
         let mut outbox = Outbox::new(&["/p"], &SocketAddr::from(([127, 0, 0, 1], 1)).into());
         let mut seen = Vec::new();
-        for part in bytes.chunks(piece) {
+        for part in bytes.chunks(chunk_bytes) {
             inbox.space()[..part.len()].copy_from_slice(part);
             inbox.filled(part.len());
             inbox.parse(&mut outbox, |event, _| {
@@ -308,7 +303,7 @@ mod tests {
                     Event::End { stream, end } => {
                         format!("{stream} code {} {}", end.code, end.text)
                     }
-                    Event::Goodbye { last_stream } => format!("goodbye after {last_stream}"),
+                    Event::Goodbye { last_stream } => format!("GOAWAY after {last_stream}"),
                 });
                 Ok(())
             })?;
@@ -340,11 +335,11 @@ mod tests {
         put(frame::RST_STREAM, 0, 5, &[0, 0, 0, 7], &mut bytes);
         let reset = "5 code 13 the server reset the stream with HTTP/2 code 7";
         let expected = ["3 a", "1 hello", "3 bc", "1 code 0 ", "3 code 8 ", reset];
-        for piece in [1, 2, 7, 1000] {
+        for chunk_bytes in [1, 2, 7, 1000] {
             assert_eq!(
-                events(&bytes, piece).unwrap(),
+                events(&bytes, chunk_bytes).unwrap(),
                 expected,
-                "pieces of {piece}"
+                "chunks of {chunk_bytes}"
             );
         }
     }

@@ -1,15 +1,12 @@
-//! HTTP/2, in the clear or over TLS, as far as a load generator needs it.
+//! A minimal HTTP/2 client for generating load, with or without TLS.
 //!
-//! A generator that costs more than the server measures itself, so nothing general is done here. The calls of a
-//! connection go to one method or two: their headers are the same, and after the first call they are a handful of table
-//! indexes encoded once. A request is those bytes, a frame header and a message that was encoded before the run. Of
-//! what comes back the frame headers are read, messages are handed on where they lie, and of header blocks only the
-//! gRPC status is kept.
+//! The generator must cost less than the server, or it measures itself. Header blocks and messages are
+//! encoded ahead of time, responses are parsed in place, and only the gRPC status is kept from their headers.
 //!
-//! Not done, and refused with a clear error when met: padding, CONTINUATION frames, server push.
+//! Padding, CONTINUATION frames and server push are not supported.
 //!
-//! Flow control towards the server is obeyed ([`Outbox::has_room`]). Towards us it is opened wide at once: a real
-//! client that keeps reading is never the one that slows a server down.
+//! The server's flow-control windows are respected ([`Outbox::has_room`]). Ours are as large as possible, so
+//! that the client never slows the server down.
 
 mod frame;
 mod hpack;
@@ -32,17 +29,15 @@ use wire::Wire;
 /// How long a server may take to accept a connection and to send its settings.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One connection with the methods that it calls.
+/// A connection that calls a fixed set of methods.
 pub(crate) struct Connection {
     wire: Wire,
     inbox: inbox::Inbox,
-    /// Where calls are made.
     pub(crate) outbox: Outbox,
 }
 
 impl Connection {
-    /// Connects, and waits for the server's settings. `paths` are the methods, such as `/etcdserverpb.KV/Put`; calls
-    /// name them by their place.
+    /// Connects and waits for the server's settings. Calls select a method by its index in `paths`.
     pub(crate) fn open(endpoint: &Endpoint, paths: &[&str]) -> Result<Self> {
         let address = endpoint.address;
         let socket = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)
@@ -59,50 +54,50 @@ impl Connection {
         connection.flush()?;
         while !connection.inbox.has_settings() {
             connection
-                .receive(|event, _| anyhow::bail!("{event:?} before any call"))
-                .with_context(|| format!("greet {address}"))?;
+                .receive(|event, _| anyhow::bail!("received {event:?} before any call was made"))
+                .with_context(|| format!("HTTP/2 handshake with {address}"))?;
         }
         connection.flush()?;
         connection.wire.socket.set_nonblocking(true)?;
         Ok(connection)
     }
 
-    /// Makes one call and waits for its answer, which may take `at_most`.
+    /// Makes one blocking call on a new connection.
     pub(crate) fn ask(
         endpoint: &Endpoint,
         path: &str,
         message: &[u8],
-        at_most: Duration,
+        timeout: Duration,
     ) -> Result<Vec<u8>> {
-        let mut answer = None;
-        Self::ask_stream(endpoint, path, message, at_most, |message| {
-            answer = Some(message.to_vec());
+        let mut response = None;
+        Self::ask_stream(endpoint, path, message, timeout, |message| {
+            response = Some(message.to_vec());
             Ok(())
         })?;
-        answer.with_context(|| format!("{path}: an answer without a message"))
+        response.with_context(|| format!("{path}: response has no message"))
     }
 
-    /// Makes one call whose answer is a stream of messages, which are handed on as they come, each within `at_most`.
+    /// Makes one blocking call on a new connection. `timeout` applies to each message.
     pub(crate) fn ask_stream(
         endpoint: &Endpoint,
         path: &str,
         message: &[u8],
-        at_most: Duration,
-        mut on: impl FnMut(&[u8]) -> Result<()>,
+        timeout: Duration,
+        mut on_message: impl FnMut(&[u8]) -> Result<()>,
     ) -> Result<()> {
         let mut connection = Self::open(endpoint, &[path])?;
         connection.wire.socket.set_nonblocking(false)?;
-        connection.wire.socket.set_read_timeout(Some(at_most))?;
+        connection.wire.socket.set_read_timeout(Some(timeout))?;
         connection.outbox.begin_long_answer(message);
         connection.flush()?;
         let mut end: Option<CallEnd> = None;
-        let mut heard = Instant::now();
+        let mut last_message_at = Instant::now();
         while end.is_none() {
             let read = connection.receive(|event, _| {
                 match event {
                     Event::Message { message, .. } => {
-                        heard = Instant::now();
-                        on(message)?;
+                        last_message_at = Instant::now();
+                        on_message(message)?;
                     }
                     Event::End { end: last, .. } => end = Some(last),
                     Event::Goodbye { .. } => {}
@@ -110,11 +105,11 @@ impl Connection {
                 Ok(())
             });
             read.with_context(|| path.to_owned())?;
-            // Window updates of a long answer, acknowledgements of pings.
+            // Sends window updates and ping acknowledgements.
             connection.flush()?;
             ensure!(
-                end.is_some() || heard.elapsed() < at_most,
-                "{path}: no answer within {at_most:?}"
+                end.is_some() || last_message_at.elapsed() < timeout,
+                "{path}: no response within {timeout:?}"
             );
         }
         match end {
@@ -128,7 +123,7 @@ impl Connection {
         &self.wire.socket
     }
 
-    /// Writes what waits. Returns whether all of it is gone.
+    /// Writes buffered data. Returns false if the socket would block.
     pub(crate) fn flush(&mut self) -> io::Result<bool> {
         loop {
             let unsent = self.outbox.unsent();
@@ -148,10 +143,10 @@ impl Connection {
         }
     }
 
-    /// Reads once and hands what is whole to `on`, which may make further calls.
+    /// Reads available data and passes each event to `on_event`, which may make further calls.
     pub(crate) fn receive(
         &mut self,
-        mut on: impl FnMut(Event<'_>, &mut Outbox) -> Result<()>,
+        mut on_event: impl FnMut(Event<'_>, &mut Outbox) -> Result<()>,
     ) -> Result<()> {
         loop {
             match self.wire.read(self.inbox.space()) {
@@ -167,7 +162,7 @@ impl Connection {
                 }
                 Err(error) => return Err(error).context("read from the server"),
             }
-            self.inbox.parse(&mut self.outbox, &mut on)?;
+            self.inbox.parse(&mut self.outbox, &mut on_event)?;
             if !self.wire.has_unread() {
                 return Ok(());
             }

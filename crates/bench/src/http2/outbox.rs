@@ -1,4 +1,4 @@
-//! What goes to the server.
+//! Encodes frames for the server.
 
 use std::collections::VecDeque;
 
@@ -6,16 +6,15 @@ use super::frame::{self, Header};
 use super::hpack::CallBlocks;
 use crate::endpoint::Endpoint;
 
-/// How much the server may send before we say more: as much as the protocol allows.
 const RECEIVE_WINDOW_BYTES: i64 = frame::WINDOW_BYTES_MAX;
 
-/// Bytes received after which the window is opened again.
+/// Bytes received before a WINDOW_UPDATE is sent.
 const WINDOW_UPDATE_BYTES: i64 = RECEIVE_WINDOW_BYTES / 2;
 
-/// Bytes before a gRPC message: a flag and the length.
+/// The gRPC message prefix: compression flag and length.
 const PREFIX_BYTES: usize = 5;
 
-/// Calls and messages that wait to be written, with what the server allows to be sent.
+/// Buffers outgoing frames and tracks flow control.
 pub(crate) struct Outbox {
     bytes: Vec<u8>,
     sent: usize,
@@ -24,28 +23,27 @@ pub(crate) struct Outbox {
     open_streams: usize,
     streams_max: usize,
     connection_window: i64,
-    /// What a new stream may send at once.
+    /// Send window of a new stream.
     initial_window: i64,
-    /// The one stream that stays open, and what it may still send.
+    /// Stream ID and send window of the streaming call.
     long: Option<(u32, i64)>,
-    /// Calls whose messages the server's windows do not take at once.
+    /// Messages blocked by flow control.
     pending: VecDeque<Pending>,
     received_bytes: i64,
     long_received_bytes: i64,
 }
 
-/// A message of which a part is sent.
+/// A message that is waiting for a flow-control window.
 struct Pending {
     stream: u32,
-    /// What the stream may still send.
+    /// The stream's remaining send window.
     window: i64,
-    /// With its prefix.
+    /// Includes the gRPC prefix.
     message: Vec<u8>,
     sent: usize,
 }
 
-/// Calls per connection that wait for a window. A server gives each stream a window of its own, so one that is stuck
-/// does not stop the others.
+/// Maximum blocked messages per connection. Each stream has its own window, so one does not block the others.
 const PENDING_MAX: usize = 64;
 
 impl Outbox {
@@ -75,8 +73,8 @@ impl Outbox {
         outbox
     }
 
-    /// Makes a unary call to the method at place `path`. Returns its stream. A message larger than the server's
-    /// windows goes out in pieces, as they open.
+    /// Calls the method with index `path` and returns the stream ID. Large messages are sent as the windows
+    /// open.
     pub(crate) fn call(&mut self, path: usize, message: &[u8]) -> u32 {
         let stream = self.headers(path);
         if self.pending.is_empty() && self.fits(message.len(), self.initial_window) {
@@ -96,20 +94,19 @@ impl Outbox {
         stream
     }
 
-    /// Begins the streaming call of this connection; there is one at most. Returns its stream.
+    /// Returns the stream ID. A connection has at most one streaming call.
     pub(crate) fn begin_long_call(&mut self) -> u32 {
         let stream = self.headers(0);
         self.long = Some((stream, self.initial_window));
         stream
     }
 
-    /// Makes a unary call whose answer is a stream of messages that may be larger than the connection's windows.
+    /// Sends one request. The response stream may exceed the receive window.
     pub(crate) fn begin_long_answer(&mut self, message: &[u8]) {
         let stream = self.begin_long_call();
         self.data(stream, message, frame::END_STREAM);
     }
 
-    /// Sends a message on the streaming call.
     pub(crate) fn send_long(&mut self, message: &[u8]) {
         if let Some((stream, window)) = &mut self.long {
             let stream = *stream;
@@ -118,7 +115,7 @@ impl Outbox {
         }
     }
 
-    /// Whether the server takes another message of this size now: as a call of its own, or on the streaming call.
+    /// Whether another unary call, or a stream message of this size, can be sent now.
     pub(crate) fn has_room(&self, message_bytes: usize) -> bool {
         match self.long {
             Some((_, window)) => self.fits(message_bytes, window),
@@ -130,7 +127,7 @@ impl Outbox {
         (message_bytes + PREFIX_BYTES) as i64 <= self.connection_window.min(window)
     }
 
-    /// Sends what the windows allow of the messages that wait, the oldest first.
+    /// Sends as much of the blocked messages as the windows allow, oldest first.
     fn send_pending(&mut self) {
         let mut pending = std::mem::take(&mut self.pending);
         for message in &mut pending {
@@ -161,12 +158,10 @@ impl Outbox {
         self.pending = pending;
     }
 
-    /// What is not written yet.
     pub(super) fn unsent(&self) -> &[u8] {
         &self.bytes[self.sent..]
     }
 
-    /// So much of it is written.
     pub(super) fn sent(&mut self, bytes: usize) {
         self.sent += bytes;
         if self.sent == self.bytes.len() {
@@ -188,7 +183,7 @@ impl Outbox {
         };
         header.write(&mut self.bytes);
         self.blocks.write(path, &mut self.bytes);
-        // The length is known when the block is written.
+        // Patch in the length, which is only known now.
         header.payload_bytes = self.bytes.len() - start - frame::HEADER_BYTES;
         let mut written = Vec::with_capacity(frame::HEADER_BYTES);
         header.write(&mut written);
@@ -196,7 +191,6 @@ impl Outbox {
         stream
     }
 
-    /// A gRPC message in as many frames as its length needs.
     fn data(&mut self, stream: u32, message: &[u8], last_flags: u8) {
         let whole = message.len() + PREFIX_BYTES;
         self.connection_window -= whole as i64;
@@ -245,7 +239,6 @@ impl Outbox {
         self.bytes.extend_from_slice(&(bytes as u32).to_be_bytes());
     }
 
-    /// Answers a frame that wants an acknowledgement with the same payload, or with none for settings.
     pub(super) fn acknowledge(&mut self, kind: u8, payload: &[u8]) {
         let header = Header {
             payload_bytes: payload.len(),
@@ -257,7 +250,6 @@ impl Outbox {
         self.bytes.extend_from_slice(payload);
     }
 
-    /// A call is over.
     pub(super) fn ended(&mut self, stream: u32) {
         self.open_streams = self.open_streams.saturating_sub(1);
         if self.long.is_some_and(|(long, _)| long == stream) {
@@ -268,7 +260,6 @@ impl Outbox {
         }
     }
 
-    /// The server lets us send more.
     pub(super) fn window_opened(&mut self, stream: u32, bytes: u32) {
         let bytes = i64::from(bytes);
         if stream == 0 {
@@ -283,7 +274,7 @@ impl Outbox {
         self.send_pending();
     }
 
-    /// The server's limits. All streams that are open get the difference of the windows.
+    /// Also adjusts the windows of open streams by the difference.
     pub(super) fn set_initial_window(&mut self, bytes: u32) {
         let difference = i64::from(bytes) - self.initial_window;
         self.initial_window = i64::from(bytes);
@@ -300,7 +291,7 @@ impl Outbox {
         self.streams_max = streams as usize;
     }
 
-    /// So many bytes of data came: lets the server send more in time.
+    /// Replenishes the receive windows before they run out.
     pub(super) fn received(&mut self, stream: u32, bytes: usize) {
         self.received_bytes += bytes as i64;
         if self.received_bytes >= WINDOW_UPDATE_BYTES {
@@ -323,7 +314,6 @@ impl Pending {
     }
 }
 
-/// What stands before a gRPC message.
 fn prefix(message_bytes: usize, out: &mut Vec<u8>) {
     out.push(0);
     out.extend_from_slice(&(message_bytes as u32).to_be_bytes());
@@ -336,7 +326,7 @@ mod tests {
     use super::Outbox;
     use crate::http2::frame::{self, Header};
 
-    /// The data of each stream in what waits to be written, and the streams that ended; then it is gone.
+    /// Returns the stream and size of each DATA frame, and the streams that ended.
     fn sent(outbox: &mut Outbox) -> (Vec<(u32, usize)>, Vec<u32>) {
         let (mut data, mut ended) = (Vec::new(), Vec::new());
         let bytes = outbox.unsent().to_vec();
@@ -369,7 +359,7 @@ mod tests {
         let (data, ended) = sent(&mut outbox);
         assert_eq!((total(&data, first), total(&data, second)), (65_535, 0));
         assert!(ended.is_empty());
-        // The first is stuck in its own window; the second is not.
+        // The first call is blocked by its stream window, but the second is not.
         outbox.window_opened(0, 200_000);
         let (data, ended) = sent(&mut outbox);
         assert_eq!((total(&data, first), total(&data, second)), (0, 65_535));

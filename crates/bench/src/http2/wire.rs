@@ -1,4 +1,4 @@
-//! The way of the bytes: a socket, in the clear or over TLS.
+//! A TCP socket with optional TLS.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -11,29 +11,28 @@ pub(super) struct Wire {
     tls: Option<Box<Secured>>,
 }
 
-/// The client's part of TLS, with what it has decrypted and nobody has read.
 struct Secured {
     machine: ClientConnection,
     unread_bytes: usize,
 }
 
 impl Wire {
-    /// Over a socket that blocks; with TLS its hands are shaken before this returns.
+    /// Completes the TLS handshake, if any. `socket` must be in blocking mode.
     pub(super) fn open(mut socket: TcpStream, tls: Option<ClientConnection>) -> Result<Self> {
-        let Some(mut machine) = tls else {
+        let Some(mut session) = tls else {
             return Ok(Self { socket, tls: None });
         };
-        while machine.is_handshaking() {
-            machine.complete_io(&mut socket).context("TLS")?;
+        while session.is_handshaking() {
+            session.complete_io(&mut socket).context("TLS handshake")?;
         }
         ensure!(
-            machine.alpn_protocol() == Some(b"h2"),
+            session.alpn_protocol() == Some(b"h2"),
             "the server does not speak HTTP/2 over TLS"
         );
-        // What came behind the handshake is in the machine already.
-        let unread_bytes = machine.process_new_packets()?.plaintext_bytes_to_read();
+        // Application data may have arrived together with the handshake.
+        let unread_bytes = session.process_new_packets()?.plaintext_bytes_to_read();
         let secured = Secured {
-            machine,
+            machine: session,
             unread_bytes,
         };
         Ok(Self {
@@ -42,12 +41,12 @@ impl Wire {
         })
     }
 
-    /// Whether something can be read that the socket no longer tells of.
+    /// Such data does not make the socket readable.
     pub(super) fn has_unread(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.unread_bytes > 0)
     }
 
-    /// Reads once. 0: the server has closed the connection.
+    /// Returns 0 if the server closed the connection.
     pub(super) fn read(&mut self, space: &mut [u8]) -> io::Result<usize> {
         let Some(tls) = &mut self.tls else {
             return self.socket.read(space);
@@ -68,7 +67,7 @@ impl Wire {
         Ok(read)
     }
 
-    /// Takes some of these bytes. What TLS has taken may still have to be pushed out.
+    /// With TLS, accepted bytes may stay buffered until `flush_tls`.
     pub(super) fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.push()?;
         match &mut self.tls {
@@ -77,7 +76,6 @@ impl Wire {
         }
     }
 
-    /// Writes what TLS holds back.
     pub(super) fn push(&mut self) -> io::Result<()> {
         if let Some(tls) = &mut self.tls {
             while tls.machine.wants_write() {

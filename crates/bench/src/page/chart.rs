@@ -1,4 +1,4 @@
-//! Drawings as SVG text: bars of ratios, and lines over time. No more than a page of results needs.
+//! Minimal SVG bar and line charts.
 
 use std::fmt::Write;
 
@@ -8,23 +8,22 @@ const COLOURS: [&str; 6] = [
     "#1f77b4", "#d62728", "#2ca02c", "#9467bd", "#ff7f0e", "#7f7f7f",
 ];
 
-/// A ratio under a name; none where one of the two was not measured.
 pub(super) struct Bar {
     pub(super) label: String,
     pub(super) ratio: f64,
 }
 
-/// Numbers over time under a name.
+/// A labelled time series.
 pub(super) struct Line {
     pub(super) label: String,
-    /// The same number of both sides has the same colour.
+    /// A metric has the same colour for both servers.
     pub(super) colour: usize,
-    /// Whose it is.
+    /// Server B's lines are dashed.
     pub(super) is_dashed: bool,
     pub(super) points: Vec<(f64, f64)>,
 }
 
-/// Horizontal bars that begin at 1 and grow to the right for more, to the left for less, on a logarithmic scale.
+/// Bars start at 1 and extend left or right on a logarithmic scale.
 pub(super) fn bars(title: &str, bars: &[Bar]) -> String {
     const LABELS: f64 = 470.0;
     const ROW: f64 = 20.0;
@@ -34,7 +33,7 @@ pub(super) fn bars(title: &str, bars: &[Bar]) -> String {
     let scale = largest.fold(2.0_f64.ln(), f64::max);
     let (left, right) = (LABELS + 10.0, WIDTH - END);
     let least = bars.iter().map(|bar| bar.ratio.ln()).fold(0.0, f64::min);
-    // Where nothing is less than 1, all the width is for what is more.
+    // If no ratio is below 1, start the axis at 1.
     let from = if least < 0.0 { -scale } else { 0.0 };
     let x = |ratio: f64| left + (ratio.ln() - from) / (scale - from) * (right - left);
     let height = TOP + bars.len() as f64 * ROW + 10.0;
@@ -47,8 +46,8 @@ pub(super) fn bars(title: &str, bars: &[Bar]) -> String {
             drawing.text(x(tick), TOP - 12.0, "middle", &format!("{tick}"));
         }
     }
-    for (place, bar) in bars.iter().enumerate() {
-        let y = TOP + place as f64 * ROW;
+    for (index, bar) in bars.iter().enumerate() {
+        let y = TOP + index as f64 * ROW;
         let (start, end) = (x(1.0).min(x(bar.ratio)), x(1.0).max(x(bar.ratio)));
         let colour = COLOURS[usize::from(bar.ratio < 1.0)];
         drawing.text(LABELS, y + 11.0, "end", &bar.label);
@@ -66,7 +65,7 @@ pub(super) fn bars(title: &str, bars: &[Bar]) -> String {
     drawing.end()
 }
 
-/// Lines over seconds. A logarithmic scale shows small numbers beside large ones.
+/// The x axis is in seconds.
 pub(super) fn lines(title: &str, unit: &str, lines: &[Line], is_logarithmic: bool) -> String {
     const LEFT: f64 = 80.0;
     const TOP: f64 = 60.0;
@@ -83,7 +82,7 @@ pub(super) fn lines(title: &str, unit: &str, lines: &[Line], is_logarithmic: boo
         .map(|(_, number)| *number)
         .filter(|number| *number > 0.0);
     let least = positive.fold(most, f64::min);
-    // Whole decades.
+    // Round the axis to powers of ten.
     let (low, high) = (
         least.log10().floor(),
         most.log10().ceil().max(least.log10().floor() + 1.0),
@@ -118,7 +117,7 @@ pub(super) fn lines(title: &str, unit: &str, lines: &[Line], is_logarithmic: boo
         drawing.text(x(at), bottom + 16.0, "middle", &format!("{at:.1} s"));
     }
     drawing.text(LEFT - 6.0, TOP - 14.0, "end", unit);
-    for (place, line) in lines.iter().enumerate() {
+    for (index, line) in lines.iter().enumerate() {
         let colour = COLOURS[line.colour % COLOURS.len()];
         let dashes = match line.is_dashed {
             true => " stroke-dasharray=\"5 4\"",
@@ -133,7 +132,7 @@ pub(super) fn lines(title: &str, unit: &str, lines: &[Line], is_logarithmic: boo
             "<polyline points=\"{}\" fill=\"none\" stroke=\"{colour}\" stroke-width=\"1.5\"{dashes}/>",
             path.trim_end()
         ));
-        let legend = bottom + 36.0 + place as f64 * LEGEND_ROW;
+        let legend = bottom + 36.0 + index as f64 * LEGEND_ROW;
         drawing.add(&format!(
             "<line x1=\"{LEFT}\" y1=\"{:.1}\" x2=\"{:.1}\" y2=\"{:.1}\" stroke=\"{colour}\" stroke-width=\"2\"{dashes}/>",
             legend - 4.0,

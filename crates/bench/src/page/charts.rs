@@ -1,17 +1,16 @@
-//! Which charts some results have.
+//! Selects the charts for a report.
 
 use super::chart::{Bar, Line, bars, lines};
 use crate::measure::Run;
 use crate::results::Results;
 
-/// A file beside the page.
+/// An SVG file stored next to the report.
 pub(crate) struct Chart {
     pub(crate) title: String,
     pub(crate) file: String,
     pub(crate) svg: String,
 }
 
-/// All charts of some results.
 pub(crate) fn all(results: &Results) -> Vec<Chart> {
     let mut charts = Vec::new();
     if results.sides.len() == 2 {
@@ -25,12 +24,12 @@ pub(crate) fn all(results: &Results) -> Vec<Chart> {
         for (what, title, found) in [
             (
                 "speed",
-                format!("{a} against {b}: times as many operations per second"),
+                format!("{a} vs. {b}: throughput ratio (higher is better)"),
                 speeds,
             ),
             (
                 "cpu",
-                format!("{a} against {b}: times as little server CPU per operation"),
+                format!("{a} vs. {b}: ratio of operations per server CPU second (higher is better)"),
                 cpu,
             ),
         ] {
@@ -48,10 +47,10 @@ pub(crate) fn all(results: &Results) -> Vec<Chart> {
     charts
 }
 
-/// Closed loops only: at a fixed rate both are equally fast.
+/// Skips open loops, where both servers run at the same rate.
 fn ratios(
     results: &Results,
-    number: impl Fn(&Run) -> Option<f64>,
+    metric: impl Fn(&Run) -> Option<f64>,
     ratio: impl Fn(f64, f64) -> f64,
 ) -> Vec<Bar> {
     let mut found = Vec::new();
@@ -64,8 +63,8 @@ fn ratios(
             continue;
         }
         let median = |side| {
-            let number = |run: &Run| number(run).unwrap_or_default();
-            results.median(&scenario.name, "", side, number)
+            let metric = |run: &Run| metric(run).unwrap_or_default();
+            results.median(&scenario.name, "", side, metric)
         };
         if let (Some(a), Some(b)) = (median('a'), median('b'))
             && a > 0.0
@@ -80,7 +79,7 @@ fn ratios(
     found
 }
 
-/// The p99 of runs that were counted in slices: the first turn of each side, all conditions.
+/// Plots all phases of each server's first round.
 fn timelines(results: &Results) -> Vec<Chart> {
     let mut charts = Vec::new();
     for scenario in &results.scenarios {
@@ -120,7 +119,7 @@ fn timelines(results: &Results) -> Vec<Chart> {
     charts
 }
 
-/// Series of the first turn of each side.
+/// Plots each server's first round.
 fn series(results: &Results) -> Vec<Chart> {
     let mut charts = Vec::new();
     for scenario in &results.scenarios {
@@ -128,7 +127,7 @@ fn series(results: &Results) -> Vec<Chart> {
         let mut unit = "";
         for (side, letter) in results.sides.iter().zip(results.letters()) {
             let turn = results.turns(&scenario.name, *letter).next();
-            // A handful of numbers is a table's matter.
+            // Series with only a few points are not worth plotting.
             let all = turn.into_iter().flat_map(|turn| &turn.series);
             for (colour, series) in all.enumerate() {
                 if series.points.len() < 8 {

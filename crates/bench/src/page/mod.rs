@@ -1,4 +1,4 @@
-//! Results as pages: made from the raw numbers alone, so that they can be made again.
+//! Renders reports from the raw results alone, so that they can be regenerated.
 
 mod chart;
 mod charts;

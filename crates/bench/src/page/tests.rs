@@ -55,26 +55,26 @@ fn run(per_second: f64) -> Run {
 #[test]
 fn pieces_of_the_same_servers_are_joined() {
     let whole = results();
-    let piece = |name: &str| {
-        let mut piece = whole.clone();
-        piece.scenarios.retain(|scenario| scenario.name == name);
-        piece.turns.retain(|turn| turn.scenario == name);
-        piece
+    let part = |name: &str| {
+        let mut part = whole.clone();
+        part.scenarios.retain(|scenario| scenario.name == name);
+        part.turns.retain(|turn| turn.scenario == name);
+        part
     };
-    let pieces = || -> Vec<Results> {
-        let names = whole.scenarios.iter().map(|scenario| piece(&scenario.name));
+    let parts = || -> Vec<Results> {
+        let names = whole.scenarios.iter().map(|scenario| part(&scenario.name));
         names.collect()
     };
-    let mut joined = Results::join(pieces()).unwrap();
+    let mut joined = Results::join(parts()).unwrap();
     assert_eq!(
         joined.command,
         [whole.command.as_str(); 2].join("\n"),
-        "each piece tells how it was made"
+        "the command of each part is kept"
     );
     joined.command.clone_from(&whole.command);
     joined.notes.clone_from(&whole.notes);
     assert_eq!(joined, whole);
-    let mut others = pieces();
+    let mut others = parts();
     others[1].commit.push('x');
     assert!(Results::join(others).is_err(), "another commit");
     assert!(Results::join(Vec::new()).is_err());
@@ -158,8 +158,8 @@ fn tables_have_medians_ratios_and_gaps() {
         "| what churn does: *busy* | 25.0 | - | - |",
         "| what put does | until its end | s | 2.00 | 4.00 | 0.50 |",
         "| what churn does | until its end | s | - | - | - |",
-        "- put, B, turn 2: it ended",
-        "- Operations per second, A against B: 4.00 at least (what put does).",
+        "- put, B, round 2: it ended",
+        "- Lowest throughput ratio A/B: 4.00 (what put does).",
     ] {
         assert!(
             page.lines().any(|found| found.starts_with(line)),
@@ -171,7 +171,7 @@ fn tables_have_medians_ratios_and_gaps() {
 #[test]
 fn bursts_of_stolen_time_are_named() {
     let mut some = results();
-    assert!(!markdown(&some).contains("gave to others"));
+    assert!(!markdown(&some).contains("CPU steal time"));
     let stolen = |burst_ms| Stolen {
         total_ms: 90,
         burst_ms,
@@ -182,11 +182,11 @@ fn bursts_of_stolen_time_are_named() {
     let page = markdown(&some);
     assert!(
         page.contains(
-            "- churn (busy), A, turn 1: 90 ms in all, 70 ms at once, 1.2 s after the start"
+            "- churn (busy), A, round 1: 90 ms in total, largest burst 70 ms at 1.2 s"
         ),
         "{page}"
     );
-    assert!(!page.contains("- put, B, turn 1"), "an odd tick\n{page}");
+    assert!(!page.contains("- put, B, round 1"), "small bursts are omitted\n{page}");
 }
 
 #[test]
@@ -227,7 +227,7 @@ fn committed_pages_are_made_from_the_raw_results_beside_them() {
         }
         let results: Results = serde_json::from_slice(&fs::read(&raw).unwrap()).unwrap();
         let stem = raw.file_stem().unwrap().to_string_lossy().into_owned();
-        assert_eq!(results.name, stem, "the name of its files");
+        assert_eq!(results.name, stem, "the name must match the file name");
         let hint = format!("run: bench table {}", raw.display());
         let written = fs::read_to_string(raw.with_extension("md")).unwrap();
         assert!(markdown(&results) == written, "{hint}");

@@ -26,7 +26,7 @@ pub(super) fn create(folder: &Path) -> Result<(Vec<String>, Tls)> {
         cert_file: write("cert-file", leaf.pem())?,
         key_file: write("key-file", key.serialize_pem())?,
         server_name: None,
-        // The generator shares the machine with the server, whose work this does not change.
+        // Saves generator CPU on the shared machine, without changing the server's work.
         skip_verify: true,
     })?;
     Ok((flags, tls))

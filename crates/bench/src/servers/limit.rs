@@ -1,4 +1,4 @@
-//! A limit on the memory of processes, page cache included: a control group of the kernel.
+//! Limits the memory of processes, including page cache, with a cgroup.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-/// Where control groups are, newer kind first, with the file that holds the limit.
+/// Mount point, identifying file and limit file of cgroup v2 and v1.
 const HOMES: [(&str, &str, &str); 2] = [
     ("/sys/fs/cgroup", "cgroup.controllers", "memory.max"),
     (
@@ -16,27 +16,27 @@ const HOMES: [(&str, &str, &str); 2] = [
     ),
 ];
 
-/// A group of our own. Dropped: it is removed, once its processes have ended.
+/// Removed on drop if its processes have exited.
 pub(super) struct MemoryGroup(PathBuf);
 
 impl MemoryGroup {
-    /// A group that may use so many bytes together.
+    /// Creates a cgroup limited to `bytes`.
     ///
     /// # Errors
-    /// Where control groups are not there or not ours to make.
+    /// If cgroups are unavailable or not writable.
     pub(super) fn new(name: &str, bytes: u64) -> Result<Self> {
         let home = HOMES
             .iter()
             .find(|(home, sign, _)| Path::new(home).join(sign).exists());
-        let (home, _, limit) = home.context("this machine has no control groups for memory")?;
+        let (home, _, limit) = home.context("no memory cgroup controller found")?;
         let group = Self(Path::new(home).join(name));
-        fs::create_dir(&group.0).with_context(|| format!("make {}", group.0.display()))?;
+        fs::create_dir(&group.0).with_context(|| format!("create {}", group.0.display()))?;
         fs::write(group.0.join(limit), bytes.to_string())
-            .with_context(|| format!("limit {}", group.0.display()))?;
+            .with_context(|| format!("set the memory limit of {}", group.0.display()))?;
         Ok(group)
     }
 
-    /// Starts a program inside: a shell enters the group and becomes the program.
+    /// Returns a shell command that joins the cgroup and then execs `binary`.
     pub(super) fn command(&self, binary: &Path) -> Command {
         let mut command = Command::new("sh");
         command
@@ -49,7 +49,7 @@ impl MemoryGroup {
 
 impl Drop for MemoryGroup {
     fn drop(&mut self) {
-        // A group that still has processes stays, and does no harm.
+        // Fails harmlessly if the cgroup still has processes.
         let _ = fs::remove_dir(&self.0);
     }
 }

@@ -1,4 +1,4 @@
-//! One process.
+//! One server process.
 
 use std::fs;
 use std::net::{SocketAddr, TcpListener};
@@ -15,17 +15,16 @@ use super::limit::MemoryGroup;
 use crate::api;
 use crate::endpoint::Endpoint;
 
-/// How long a server may take until it answers a read; one with much data reads it first.
+/// Generous, because a server may have to load a large store before it serves reads.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(600);
-/// How long a server may take to end after a signal.
+/// Time between SIGTERM and SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
-/// Pause between two checks of a process that is starting or ending.
+/// Poll interval while a process starts or exits.
 const POLL: Duration = Duration::from_millis(2);
 
 pub(super) struct Member {
     name: String,
     folder: PathBuf,
-    /// Where it serves clients.
     pub(super) client: Endpoint,
     peer: SocketAddr,
     process: Option<Child>,
@@ -34,7 +33,7 @@ pub(super) struct Member {
 impl Member {
     pub(super) fn new(parent: &Path, name: &str, tls: Option<&Tls>) -> Result<Self> {
         let folder = parent.join(name);
-        fs::create_dir(&folder).with_context(|| format!("make {}", folder.display()))?;
+        fs::create_dir(&folder).with_context(|| format!("create {}", folder.display()))?;
         Ok(Self {
             name: name.to_owned(),
             folder,
@@ -48,7 +47,6 @@ impl Member {
         format!("http://{}", self.peer)
     }
 
-    /// Its part of `--initial-cluster`.
     pub(super) fn initial(&self) -> String {
         format!("{}={}", self.name, self.peer_url())
     }
@@ -106,25 +104,25 @@ impl Member {
         self.folder.join("log")
     }
 
-    /// Waits for the first answer to a read. `serializable`: it need not know of a leader.
+    /// Waits for a successful read. A serializable one needs no leader.
     pub(super) fn wait_until_it_serves(
         &mut self,
         serializable: bool,
-        at_most: Duration,
+        timeout: Duration,
     ) -> Result<()> {
         let started = Instant::now();
         loop {
-            let answer = api::read_any(&self.client, serializable, at_most);
-            let Err(error) = answer else {
+            let response = api::read_any(&self.client, serializable, timeout);
+            let Err(error) = response else {
                 return Ok(());
             };
-            let process = self.process.as_mut().context("it was not started")?;
+            let process = self.process.as_mut().context("the server was not started")?;
             if let Some(status) = process.try_wait()? {
                 let log = fs::read_to_string(self.log()).unwrap_or_default();
-                bail!("the server ended with {status}:\n{}", tail(&log));
+                bail!("the server exited with {status}:\n{}", tail(&log));
             }
-            if started.elapsed() > at_most {
-                return Err(error.context("the server does not serve"));
+            if started.elapsed() > timeout {
+                return Err(error.context("timed out waiting for the server to serve reads"));
             }
             std::thread::sleep(POLL);
         }
@@ -149,12 +147,12 @@ impl Member {
         let Some(mut process) = self.process.take() else {
             return Ok(());
         };
-        let asked = Instant::now();
+        let started = Instant::now();
         if process.try_wait()?.is_none() {
             kill_process(Pid::from_child(&process), Signal::TERM)?;
         }
         while process.try_wait()?.is_none() {
-            if asked.elapsed() > STOP_TIMEOUT {
+            if started.elapsed() > STOP_TIMEOUT {
                 process.kill()?;
                 process.wait()?;
                 break;
@@ -174,14 +172,13 @@ impl Drop for Member {
     }
 }
 
-/// The end of a log: what a reader needs to see why a process ended.
 fn tail(log: &str) -> String {
     const LINES: usize = 12;
     let lines: Vec<&str> = log.lines().collect();
     lines[lines.len().saturating_sub(LINES)..].join("\n")
 }
 
-/// An address that nobody listens on at this moment.
+/// Returns a loopback address with a currently unused port.
 fn free_address() -> Result<SocketAddr> {
     Ok(TcpListener::bind(("127.0.0.1", 0))?.local_addr()?)
 }

@@ -1,4 +1,4 @@
-//! Servers of this tool: a lone member or a cluster on one machine, on free ports and in folders of their own.
+//! Starts local clusters on free ports and in temporary directories.
 
 mod certificates;
 mod limit;
@@ -21,38 +21,36 @@ use member::START_TIMEOUT;
 
 /// How long a cluster may take to agree on a leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
-/// Pause between two status requests: a server does not announce a new state.
+/// Poll interval for status requests.
 const POLL: Duration = Duration::from_millis(5);
 /// How long a cluster may take to accept a new member.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// Pause before a refused member is proposed again.
+/// Delay before retrying a rejected `MemberAdd`.
 const JOIN_POLL: Duration = Duration::from_millis(250);
-/// How long a new member may take until it has what the others have.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// What to start.
 #[derive(Clone, Debug)]
 pub(crate) struct Setup {
     pub(crate) binary: PathBuf,
-    /// The folder in which data directories are made.
+    /// Parent of the data directories.
     pub(crate) parent: PathBuf,
     pub(crate) members: usize,
-    /// Added to name, addresses, data directory and `--log-level=error`.
+    /// Extra flags for each member.
     pub(crate) flags: Vec<String>,
-    /// Memory that all members have together, page cache included; none: as much as there is.
+    /// Memory limit for all members together, including page cache.
     pub(crate) memory_bytes: Option<u64>,
     /// Whether clients need TLS and a certificate.
     pub(crate) has_tls: bool,
 }
 
-/// Members of one cluster. Dropped: they are killed and their folders removed.
+/// Dropping it kills the members and removes their data.
 pub(crate) struct Servers {
     setup: Setup,
     folder: PathBuf,
     members: Vec<Member>,
     group: Option<MemoryGroup>,
     tls: Option<Tls>,
-    /// Members there ever were, for their names.
+    /// Used to generate unique names.
     named: usize,
 }
 
@@ -60,11 +58,11 @@ impl Servers {
     /// Starts all members with empty data directories and waits until each of them serves.
     pub(crate) fn start(setup: Setup) -> Result<Self> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
-        ensure!(setup.members > 0, "a cluster without members");
+        ensure!(setup.members > 0, "a cluster needs at least one member");
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
         let name = format!("kvorum-bench-{}-{number}", std::process::id());
         let folder = setup.parent.join(&name);
-        fs::create_dir(&folder).with_context(|| format!("make {}", folder.display()))?;
+        fs::create_dir(&folder).with_context(|| format!("create {}", folder.display()))?;
         let group = setup.memory_bytes;
         let group = group.map(|bytes| MemoryGroup::new(&name, bytes));
         let mut servers = Self {
@@ -104,7 +102,7 @@ impl Servers {
         all.collect::<Vec<_>>().join(",")
     }
 
-    /// The members that run: connections take turns, CPU and memory are added up.
+    /// Spreads connections over the running members.
     pub(crate) fn target(&self) -> Target {
         let running = self.members.iter().filter(|member| member.pid().is_some());
         Target {
@@ -116,19 +114,19 @@ impl Servers {
         }
     }
 
-    /// All connections go to one member; CPU and memory are still those of all.
-    pub(crate) fn only(&self, place: usize) -> Target {
+    /// Connects to one member, but still measures the CPU and memory of all.
+    pub(crate) fn only(&self, index: usize) -> Target {
         Target {
-            endpoints: vec![self.members[place].client.clone()],
+            endpoints: vec![self.members[index].client.clone()],
             ..self.target()
         }
     }
 
-    /// The place of the member that leads, by its own word.
+    /// Returns the index of the member that reports itself as leader.
     pub(crate) fn leader(&self) -> Result<usize> {
-        let asked = Instant::now();
-        while asked.elapsed() < ELECTION_TIMEOUT {
-            for (place, member) in self.members.iter().enumerate() {
+        let started = Instant::now();
+        while started.elapsed() < ELECTION_TIMEOUT {
+            for (index, member) in self.members.iter().enumerate() {
                 if member.pid().is_none() {
                     continue;
                 }
@@ -137,7 +135,7 @@ impl Servers {
                 };
                 let own = status.header.unwrap_or_default().member_id;
                 if status.leader == own && own != 0 {
-                    return Ok(place);
+                    return Ok(index);
                 }
             }
             std::thread::sleep(POLL);
@@ -145,61 +143,58 @@ impl Servers {
         bail!("no leader within {ELECTION_TIMEOUT:?}")
     }
 
-    /// A member that runs and does not lead.
     pub(crate) fn follower(&self) -> Result<usize> {
         let leader = self.leader()?;
-        let mut others = (0..self.members.len()).filter(|place| *place != leader);
-        let runs = |place: &usize| self.members[*place].pid().is_some();
-        others.find(runs).context("no follower runs")
+        let mut others = (0..self.members.len()).filter(|index| *index != leader);
+        let runs = |index: &usize| self.members[*index].pid().is_some();
+        others.find(runs).context("no follower is running")
     }
 
-    /// Where the members keep their data.
-    pub(crate) fn data(&self, place: usize) -> PathBuf {
-        self.members[place].data()
+    pub(crate) fn data(&self, index: usize) -> PathBuf {
+        self.members[index].data()
     }
 
-    /// Ends a member with SIGKILL.
-    pub(crate) fn kill(&mut self, place: usize) -> Result<()> {
-        self.members[place].kill()
+    /// Sends SIGKILL and waits for the exit.
+    pub(crate) fn kill(&mut self, index: usize) -> Result<()> {
+        self.members[index].kill()
     }
 
     /// Sends SIGTERM to a member and does not wait.
-    pub(crate) fn ask_to_end(&self, place: usize) -> Result<()> {
-        self.members[place].ask_to_end()
+    pub(crate) fn ask_to_end(&self, index: usize) -> Result<()> {
+        self.members[index].ask_to_end()
     }
 
-    /// Ends a member with SIGTERM and waits for it.
-    pub(crate) fn end(&mut self, place: usize) -> Result<()> {
-        self.members[place].end()
+    /// Sends SIGTERM and waits for the exit.
+    pub(crate) fn end(&mut self, index: usize) -> Result<()> {
+        self.members[index].end()
     }
 
-    /// Starts a member again that was ended. Returns how long it took to its first answer to a linearizable read.
-    pub(crate) fn restart(&mut self, place: usize) -> Result<Duration> {
+    /// Restarts a stopped member and returns the time until its first linearizable read.
+    pub(crate) fn restart(&mut self, index: usize) -> Result<Duration> {
         let cluster = self.initial_cluster();
         let started = Instant::now();
-        let member = &mut self.members[place];
+        let member = &mut self.members[index];
         member.spawn(&self.setup, &cluster, "existing", self.group.as_ref())?;
         member.wait_until_it_serves(false, START_TIMEOUT)?;
         Ok(started.elapsed())
     }
 
-    /// Adds a member to the cluster and starts it. Returns its place and how long it took until it had applied all that
-    /// was committed before.
+    /// Adds and starts a member. Returns its index and the time it took to catch up.
     pub(crate) fn join(&mut self) -> Result<(usize, Duration)> {
         let leader = self.members[self.leader()?].client.clone();
         let member = self.new_member()?;
-        let asked = Instant::now();
-        // A cluster takes no new member before its own have been connected for some seconds.
+        let first_attempt = Instant::now();
+        // A cluster rejects new members until the existing ones have been connected for a few seconds.
         while let Err(error) = api::member_add(&leader, &member.peer_url()) {
-            ensure!(asked.elapsed() < JOIN_TIMEOUT, error);
+            ensure!(first_attempt.elapsed() < JOIN_TIMEOUT, error);
             std::thread::sleep(JOIN_POLL);
         }
         self.members.push(member);
-        let place = self.members.len() - 1;
+        let index = self.members.len() - 1;
         let cluster = self.initial_cluster();
         let started = Instant::now();
         let committed = api::status(&leader, START_TIMEOUT)?.raft_index;
-        let member = &mut self.members[place];
+        let member = &mut self.members[index];
         member.spawn(&self.setup, &cluster, "existing", self.group.as_ref())?;
         member.wait_until_it_serves(true, CATCH_UP_TIMEOUT)?;
         loop {
@@ -213,18 +208,17 @@ impl Servers {
             );
             std::thread::sleep(POLL);
         }
-        Ok((place, started.elapsed()))
+        Ok((index, started.elapsed()))
     }
 
-    /// Takes the member that joined last out of the cluster again.
     pub(crate) fn leave(&mut self) -> Result<()> {
-        let place = self.members.len() - 1;
-        let status = api::status(&self.members[place].client, START_TIMEOUT)?;
+        let index = self.members.len() - 1;
+        let status = api::status(&self.members[index].client, START_TIMEOUT)?;
         let id = status.header.unwrap_or_default().member_id;
-        // Every member passes it on to the leader.
+        // Any member forwards this to the leader.
         api::member_remove(&self.members[0].client, id)?;
-        let mut member = self.members.remove(place);
-        // It may end by itself once it learns that it is out.
+        let mut member = self.members.remove(index);
+        // It may already have exited after learning of its removal.
         let _ = member.kill();
         Ok(())
     }
@@ -232,14 +226,14 @@ impl Servers {
 
 impl Drop for Servers {
     fn drop(&mut self) {
-        // Nobody needs the data any more: members that agree on an orderly end would take seconds for it.
+        // Kill the members: a graceful shutdown takes seconds, and the data is discarded anyway.
         self.members.clear();
         self.group = None;
         let _ = fs::remove_dir_all(&self.folder);
     }
 }
 
-/// What `binary --version` prints, line by line.
+/// Returns the lines printed by `binary --version`.
 pub(crate) fn version(binary: &Path) -> Result<Vec<String>> {
     let output = Command::new(binary)
         .arg("--version")

@@ -1,4 +1,4 @@
-//! Puts of which nine of ten overwrite, for a time, with compactions: does the file stay near what is alive?
+//! Measures whether disk usage tracks the live data under sustained overwrites and compaction.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -16,10 +16,10 @@ use crate::usage::{Memory, disk_bytes, file_disk_bytes};
 
 const MEGABYTE: f64 = 1e6;
 
-/// The part of the puts that overwrite.
+/// Fraction of puts that overwrite an existing key.
 const OVERWRITES: f64 = 0.9;
 
-/// What Kvorum allocates beside the data so that it can work on a full disk. It holds nothing and does not grow.
+/// Kvorum's fixed-size reserve file for full disks. It holds no data, so it is not counted.
 const RESERVE: &str = "reserve";
 
 pub(super) fn group(size: Size) -> Group {
@@ -31,7 +31,7 @@ pub(super) fn group(size: Size) -> Group {
         sample_every: Duration::from_millis(size.pick(100, 500, 2000)),
         retained: size.pick(50, 10_000, 20_000),
     };
-    // Slower: one put of ten makes a new key, so that what is alive grows by 190 MB in this time.
+    // A lower rate, because new keys already add 190 MB of live data in an hour.
     let hour = Plan {
         rate: 500.0,
         length: Duration::from_secs(3600),
@@ -48,7 +48,6 @@ pub(super) fn group(size: Size) -> Group {
     }
 }
 
-/// Numbers of a churn.
 #[derive(Clone, Copy)]
 struct Plan {
     keys: KeySpace,
@@ -56,20 +55,20 @@ struct Plan {
     length: Duration,
     compact_every: Duration,
     sample_every: Duration,
-    /// Revisions that a compaction leaves.
+    /// Number of revisions each compaction retains.
     retained: i64,
 }
 
-/// What is seen from time to time.
+/// Sizes in megabytes at one point in time.
 #[derive(Default)]
 struct Sample {
     seconds: f64,
-    /// Of the file or files that hold the keys, without the log and without a reserve.
+    /// Disk usage without the WAL and the reserve.
     disk: f64,
-    /// By the server's own word.
+    /// Database size as reported by the server.
     size: f64,
     in_use: f64,
-    /// Keys and values that are alive, and those that are overwritten and not compacted.
+    /// Live pairs plus uncompacted old versions.
     kept: f64,
     resident: f64,
 }
@@ -77,26 +76,26 @@ struct Sample {
 impl Plan {
     fn scenario(self, name: &str) -> Spec {
         let seconds = self.length.as_secs();
-        let what = format!(
-            "{} puts per second for {seconds} s, nine of ten overwrite",
+        let description = format!(
+            "{} puts per second for {seconds} s, 90% overwrites",
             self.rate
         );
-        Spec::new(name, &what, move |stage| self.play(stage))
+        Spec::new(name, &description, move |context| self.play(context))
             .written(&format!("{}, once", self.keys.in_words()))
             .figure(
                 "ratio",
-                "data on disk, without a reserve, against live and retained, second half, median",
+                "disk usage (without reserve) / live and retained data, median of second half",
                 "",
             )
-            .figure("ratio_max", "the same at most", "")
-            .figure("resident", "memory at the end, resident", "MB")
+            .figure("ratio_max", "same ratio, maximum", "")
+            .figure("resident", "final resident memory", "MB")
             .figure("refused", "puts refused", "")
             .long()
     }
 
-    fn play(self, stage: &mut Stage<'_>) -> Result<Outcome> {
-        let target = stage.servers.target();
-        let data = stage.servers.data(0).join("member");
+    fn play(self, context: &mut Stage<'_>) -> Result<Outcome> {
+        let target = context.servers.target();
+        let data = context.servers.data(0).join("member");
         load::fill(self.keys, self.keys.count, &target)?;
         let puts = Load {
             kind: Kind::Churn,
@@ -105,14 +104,14 @@ impl Plan {
         };
         let times = Times {
             window: self.length,
-            ..stage.times
+            ..context.times
         };
         let (endpoint, pids) = (target.first()?, target.pids.clone());
         let (run, samples) = measure::run_during(&puts, &target, times, move |window| {
             let (mut samples, mut compacted) = (Vec::new(), 0);
             let mut last_compaction = Instant::now();
             while Instant::now() < window.until {
-                // The interval of the chart.
+                // The sampling interval.
                 std::thread::sleep(self.sample_every);
                 let (live, revision) = api::count(endpoint)?;
                 if last_compaction.elapsed() >= self.compact_every {
@@ -128,7 +127,7 @@ impl Plan {
             }
             Ok(samples)
         })?;
-        // A server that refuses puts under this load still shows what it does with its files.
+        // Disk usage is still meaningful if the server refused some puts.
         let refused: u64 = run.refused.values().sum();
         let outcome = Outcome::default()
             .phase("", run)
@@ -136,8 +135,7 @@ impl Plan {
         summary(outcome, &samples)
     }
 
-    /// Megabytes of what can be read: the keys that are alive, and what each overwrite since the compaction has
-    /// overwritten, which a read at an earlier revision still sees.
+    /// Estimates the readable data: live pairs plus versions overwritten since the last compaction.
     fn kept(self, live: u64, revisions: i64) -> f64 {
         let overwritten = revisions as f64 * OVERWRITES;
         let pair = (self.keys.key_bytes + self.keys.value_bytes) as f64;
@@ -184,10 +182,10 @@ fn summary(outcome: Outcome, samples: &[Sample]) -> Result<Outcome> {
         .figure("resident", last.resident);
     outcome.series = vec![
         series("data on disk", |sample| sample.disk),
-        series("size by its own word", |sample| sample.size),
-        series("in use by its own word", |sample| sample.in_use),
+        series("reported size", |sample| sample.size),
+        series("reported size in use", |sample| sample.in_use),
         series("live and retained", |sample| sample.kept),
-        series("memory, resident", |sample| sample.resident),
+        series("resident memory", |sample| sample.resident),
     ];
     Ok(outcome)
 }

@@ -37,8 +37,8 @@ fn loads(size: Size) -> Vec<Spec> {
         keys: KeySpace::short(size.pick(100, 10_000, 10_000), 256),
         ..load
     };
-    let leader = |stage: &Stage<'_>| Ok(stage.servers.only(stage.servers.leader()?));
-    let follower = |stage: &Stage<'_>| Ok(stage.servers.only(stage.servers.follower()?));
+    let leader = |context: &Stage<'_>| Ok(context.servers.only(context.servers.leader()?));
+    let follower = |context: &Stage<'_>| Ok(context.servers.only(context.servers.follower()?));
     vec![
         Spec::load_on(
             "cluster-put",
@@ -48,7 +48,7 @@ fn loads(size: Size) -> Vec<Spec> {
         ),
         Spec::load_on(
             "cluster-put-sequential",
-            "3 members: put through the leader, one after the other",
+            "3 members: put through the leader, sequential",
             small(Load::sequential(Kind::Put)),
             leader,
         ),
@@ -59,7 +59,7 @@ fn loads(size: Size) -> Vec<Spec> {
         ),
         Spec::load_on(
             "cluster-range-sequential",
-            "3 members: linearizable range through a follower, one after the other",
+            "3 members: linearizable range through a follower, sequential",
             small(Load::sequential(Kind::Range)),
             follower,
         ),
@@ -74,23 +74,23 @@ fn loads(size: Size) -> Vec<Spec> {
 
 fn kills(size: Size) -> Spec {
     let times = size.pick(1, 5, 20);
-    let play = move |stage: &mut Stage<'_>| {
+    let run_round = move |context: &mut Stage<'_>| {
         let mut gaps = Vec::new();
         for _ in 0..times {
-            let leader = stage.servers.leader()?;
-            let survivors = stage.servers.target().endpoints;
-            let dead = stage.servers.only(leader).first()?.address;
+            let leader = context.servers.leader()?;
+            let survivors = context.servers.target().endpoints;
+            let dead = context.servers.only(leader).first()?.address;
             let lives = |one: &Endpoint| one.address != dead;
             let survivors: Vec<_> = survivors.into_iter().filter(lives).collect();
             let probe = failover::Probe::open(&survivors)?;
-            stage.servers.kill(leader)?;
+            context.servers.kill(leader)?;
             gaps.push(probe.until_first_put()?.as_secs_f64() * 1e3);
-            stage.servers.restart(leader)?;
+            context.servers.restart(leader)?;
         }
         Ok(spread(Outcome::default(), "gap", &gaps))
     };
-    let what = format!("leader SIGKILL to the first acknowledged put, {times} times");
-    Spec::new("leader-kill", &what, play)
+    let description = format!("leader SIGKILL to the first acknowledged put, {times} times");
+    Spec::new("leader-kill", &description, run_round)
         .figure("gap", "median", "ms")
         .figure("gap_max", "longest", "ms")
         .long()
@@ -98,44 +98,44 @@ fn kills(size: Size) -> Spec {
 
 fn terminations(size: Size) -> Spec {
     let times = size.pick(1, 5, 20);
-    let play = move |stage: &mut Stage<'_>| {
+    let run_round = move |context: &mut Stage<'_>| {
         let (mut gaps, mut errors) = (Vec::new(), 0);
         for _ in 0..times {
-            let leader = stage.servers.leader()?;
-            let own = stage.servers.only(leader).first()?.clone();
-            let mut endpoints = stage.servers.target().endpoints;
+            let leader = context.servers.leader()?;
+            let own = context.servers.only(leader).first()?.clone();
+            let mut endpoints = context.servers.target().endpoints;
             endpoints.retain(|one| one.address != own.address);
             endpoints.insert(0, own);
-            let user = failover::User::open(&endpoints)?;
-            let seen = user.through(|| stage.servers.ask_to_end(leader))?;
-            gaps.push(seen.longest_gap.as_secs_f64() * 1e3);
-            errors += seen.errors;
-            stage.servers.end(leader)?;
-            stage.servers.restart(leader)?;
+            let client = failover::User::open(&endpoints)?;
+            let impact = client.through(|| context.servers.ask_to_end(leader))?;
+            gaps.push(impact.longest_gap.as_secs_f64() * 1e3);
+            errors += impact.errors;
+            context.servers.end(leader)?;
+            context.servers.restart(leader)?;
         }
         let outcome = spread(Outcome::default(), "gap", &gaps);
         Ok(outcome.figure("errors", errors as f64))
     };
-    let what = format!("leader SIGTERM under puts, one per 2 ms, {times} times");
-    Spec::new("leader-term", &what, play)
+    let description = format!("leader SIGTERM with a put every 2 ms, {times} times");
+    Spec::new("leader-term", &description, run_round)
         .figure(
             "gap",
             "longest time without an acknowledged put, median",
             "ms",
         )
-        .figure("gap_max", "the same, longest", "ms")
-        .figure("errors", "errors that users see, all together", "")
+        .figure("gap_max", "longest time without an acknowledged put, maximum", "ms")
+        .figure("errors", "total client-visible errors", "")
         .long()
 }
 
-/// The median, the longest, and all of them as a series.
+/// Adds the median, the maximum and the individual values.
 fn spread(mut outcome: Outcome, name: &str, numbers: &[f64]) -> Outcome {
     let points = numbers.iter().enumerate();
     outcome.series.push(Series {
         name: name.to_owned(),
         unit: "ms".to_owned(),
         points: points
-            .map(|(place, number)| (place as f64, *number))
+            .map(|(index, number)| (index as f64, *number))
             .collect(),
     });
     outcome
@@ -146,57 +146,57 @@ fn spread(mut outcome: Outcome, name: &str, numbers: &[f64]) -> Outcome {
         )
 }
 
-/// A member joins a cluster that has so many keys, while so many puts in a second go on.
+/// Adds a member to a cluster with `keys` keys under `rate` puts per second.
 fn joining(name: &str, keys: u64, rate: f64) -> Group {
     let keys = KeySpace::short(keys, 4096);
     let megabytes = keys.count * keys.value_bytes as u64 / 1_000_000;
-    let play = move |stage: &mut Stage<'_>| {
-        let leader = stage.servers.only(stage.servers.leader()?);
+    let run_round = move |context: &mut Stage<'_>| {
+        let leader = context.servers.only(context.servers.leader()?);
         let puts = Load {
             slice_seconds: Some(0.1),
             ..steady_puts(keys, rate)
         };
-        // Both windows are as long, so that a stall of the machine strikes the quiet one as likely.
-        let window = stage.times.window.max(stage.size.pick(
+        // Use equal windows, so that a machine stall is equally likely in both phases.
+        let window = context.times.window.max(context.size.pick(
             Duration::from_secs(1),
             Duration::from_secs(10),
             Duration::from_secs(30),
         ));
         let times = measure::Times {
             window,
-            ..stage.times
+            ..context.times
         };
         let quiet = accept(measure::run(&puts, &leader, times)?)?;
-        let servers = &mut *stage.servers;
+        let servers = &mut *context.servers;
         let (run, took) = measure::run_during(&puts, &leader, times, move |_| {
-            let (place, took) = servers.join()?;
-            let memory = Memory::of(&servers.only(place).pids)?;
+            let (index, took) = servers.join()?;
+            let memory = Memory::of(&servers.only(index).pids)?;
             Ok((took, memory))
         })?;
-        stage.servers.leave()?;
+        context.servers.leave()?;
         Ok(Outcome::default()
             .phase("quiet", quiet)
             .phase("a member joins", accept(run)?)
             .figure("took", took.0.as_secs_f64())
             .figure("peak", took.1.peak_bytes as f64 / 1e6))
     };
-    let what =
+    let description =
         format!("a fourth member joins a cluster with {megabytes} MB; put, {rate} per second");
     Group {
-        // A new member gets a snapshot, not the log from its beginning.
+        // Makes the new member receive a snapshot instead of the whole log.
         fixture: Fixture::filled(MEMBERS, keys)
             .large()
             .flag("--snapshot-count=10000"),
         scenarios: vec![
-            Spec::new(name, &what, play)
+            Spec::new(name, &description, run_round)
                 .figure(
                     "took",
-                    "start of the process until it has applied all that was there",
+                    "time from process start until caught up",
                     "s",
                 )
                 .figure(
                     "peak",
-                    "memory of all members, resident at most, added up",
+                    "peak resident memory, summed over all members",
                     "MB",
                 ),
         ],

@@ -1,4 +1,4 @@
-//! What clients feel when a leader goes.
+//! Measures how a leader failure or shutdown affects clients.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,36 +12,35 @@ use crate::keys::KeySpace;
 use crate::poller::Poller;
 use crate::workload::{Put, Workload};
 
-/// Until the first put, or the whole look at an orderly end, may take this long.
+/// Time limit for one measurement.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Time between puts.
 const PROBE_EVERY: Duration = Duration::from_millis(5);
 const USER_EVERY: Duration = Duration::from_millis(2);
 
-/// Users look on for so long before and after the leader is asked to end.
+/// How long to keep writing before and after the leader gets SIGTERM.
 const BEFORE: Duration = Duration::from_millis(500);
 const AFTER: Duration = Duration::from_secs(4);
 
-/// One connection of a client, and the puts on it that have no answer.
+/// A connection and its outstanding puts.
 struct Lane {
     address: SocketAddr,
-    /// None: it broke.
+    /// `None` after the connection has failed.
     connection: Option<Connection>,
-    /// By stream.
+    /// Send times by stream ID.
     waiting: BTreeMap<u32, Instant>,
-    /// The server takes no more calls here.
+    /// The server sent GOAWAY.
     is_closing: bool,
 }
 
-/// What happened on a lane.
 #[derive(Default)]
 struct News {
-    /// When puts that are now acknowledged were made.
+    /// Send times of the newly acknowledged puts.
     acknowledged: Vec<Instant>,
-    /// Puts that failed, or whose outcome nobody knows.
+    /// Puts that failed or have an unknown outcome.
     errors: Vec<String>,
-    /// Puts that the server has not looked at: a client makes them again elsewhere.
+    /// Puts the server did not process, which are safe to retry elsewhere.
     again: usize,
 }
 
@@ -66,49 +65,48 @@ impl Lane {
         let request = put.next();
         let stream = connection.outbox.call(request.path, request.message);
         self.waiting.insert(stream, since);
-        // A connection that cannot be written to is found broken when it is read.
+        // The next read detects a broken connection.
         let _ = connection.flush();
     }
 
-    /// Takes what came.
     fn receive(&mut self, put: &mut Put) -> Result<News> {
-        let mut news = News::default();
+        let mut outcomes = News::default();
         let Some(connection) = &mut self.connection else {
-            return Ok(news);
+            return Ok(outcomes);
         };
         let (waiting, is_closing) = (&mut self.waiting, &mut self.is_closing);
-        let mut wrong = None;
+        let mut invalid = None;
         let received = connection.receive(|event, _| {
             match event {
                 Event::Message { message, .. } => {
-                    wrong = put.check(0, message).err();
+                    invalid = put.check(0, message).err();
                 }
                 Event::End { stream, end } => {
                     let since = waiting.remove(&stream);
                     match end {
-                        CallEnd { code: 0, .. } => news.acknowledged.extend(since),
-                        failed => news.errors.push(failed.to_string()),
+                        CallEnd { code: 0, .. } => outcomes.acknowledged.extend(since),
+                        failed => outcomes.errors.push(failed.to_string()),
                     }
                 }
                 Event::Goodbye { last_stream } => {
                     *is_closing = true;
-                    // Two of them may come; the last one says which calls were not looked at.
+                    // A graceful shutdown sends two GOAWAYs. The second identifies the unprocessed calls.
                     let unseen = waiting.split_off(&last_stream.saturating_add(1));
-                    news.again += unseen.len();
+                    outcomes.again += unseen.len();
                 }
             }
             Ok(())
         });
-        if let Some(wrong) = wrong {
-            return Err(wrong);
+        if let Some(invalid) = invalid {
+            return Err(invalid);
         }
         let _ = connection.flush();
         if let Err(error) = received {
             let lost = std::mem::take(&mut self.waiting).len();
-            news.errors.extend(vec![format!("{error:#}"); lost]);
+            outcomes.errors.extend(vec![format!("{error:#}"); lost]);
             self.connection = None;
         }
-        Ok(news)
+        Ok(outcomes)
     }
 }
 
@@ -116,7 +114,7 @@ fn put() -> Put {
     Put::random(KeySpace::short(100, 256), 1)
 }
 
-/// Clients of the members that stay: who gets through first?
+/// Measures how soon any surviving member accepts a put.
 pub(super) struct Probe {
     lanes: Vec<Lane>,
     poller: Poller,
@@ -124,29 +122,28 @@ pub(super) struct Probe {
 }
 
 impl Probe {
-    /// Connects before anything happens, as clients have.
+    /// Connects before the failure, as real clients would have.
     pub(super) fn open(survivors: &[Endpoint]) -> Result<Self> {
         let (put, poller) = (put(), Poller::new()?);
-        let mut lanes = Vec::new();
+        let mut connections = Vec::new();
         for endpoint in survivors {
             let lane = Lane::open(endpoint, &put)?;
             if let Some(connection) = &lane.connection {
-                poller.add(connection.socket(), lanes.len())?;
+                poller.add(connection.socket(), connections.len())?;
             }
-            lanes.push(lane);
+            connections.push(lane);
         }
-        Ok(Self { lanes, poller, put })
+        Ok(Self { lanes: connections, poller, put })
     }
 
-    /// Makes a put every few milliseconds on each connection until one is acknowledged. Puts that fail, and puts that
-    /// wait for the old leader, do not matter.
+    /// Sends puts on every connection until one is acknowledged. Failed and stuck puts are ignored.
     pub(super) fn until_first_put(mut self) -> Result<Duration> {
         let started = Instant::now();
         let mut due = started;
         let mut ready = Vec::new();
         loop {
             let now = Instant::now();
-            ensure!(now < started + TIMEOUT, "no put within {TIMEOUT:?}");
+            ensure!(now < started + TIMEOUT, "no put was acknowledged within {TIMEOUT:?}");
             if now >= due {
                 due = now + PROBE_EVERY;
                 for lane in &mut self.lanes {
@@ -155,9 +152,9 @@ impl Probe {
             }
             self.poller
                 .wait(due.saturating_duration_since(now), &mut ready)?;
-            for place in &ready {
-                let news = self.lanes[*place].receive(&mut self.put)?;
-                if !news.acknowledged.is_empty() {
+            for index in &ready {
+                let outcomes = self.lanes[*index].receive(&mut self.put)?;
+                if !outcomes.acknowledged.is_empty() {
                     return Ok(started.elapsed());
                 }
             }
@@ -169,79 +166,78 @@ impl Probe {
     }
 }
 
-/// A client that puts all the time, through one endpoint until that goes, then through the next. Like etcd's own client
-/// it makes a put again only where it is sure that no server has seen it.
+/// Writes steadily and fails over to the next endpoint. Like etcd's client, it only retries puts that no
+/// server has processed.
 pub(super) struct User {
     lanes: Vec<Lane>,
     put: Put,
 }
 
-/// What it felt.
 #[derive(Debug)]
 pub(super) struct Seen {
-    /// Between two acknowledged puts.
+    /// Longest time between two acknowledged puts.
     pub(super) longest_gap: Duration,
     /// Puts that failed or whose outcome is not known.
     pub(super) errors: usize,
 }
 
 impl User {
-    /// The first endpoint is the one that will go.
+    /// The first endpoint must be the member that will be stopped.
     pub(super) fn open(endpoints: &[Endpoint]) -> Result<Self> {
         let put = put();
-        let lanes = endpoints.iter().map(|one| Lane::open(one, &put));
+        let connections = endpoints.iter().map(|one| Lane::open(one, &put));
         Ok(Self {
-            lanes: lanes.collect::<Result<_>>()?,
+            lanes: connections.collect::<Result<_>>()?,
             put,
         })
     }
 
-    /// Puts for a while, has something done to the first endpoint, and puts on.
-    pub(super) fn through(mut self, act: impl FnOnce() -> Result<()>) -> Result<Seen> {
+    /// Keeps writing before and after calling `disrupt`.
+    pub(super) fn through(mut self, disrupt: impl FnOnce() -> Result<()>) -> Result<Seen> {
         let started = Instant::now();
-        let mut act = Some(act);
+        let mut disrupt = Some(disrupt);
         let (mut due, mut last) = (started, started);
-        let mut seen = Seen {
+        let mut impact = Seen {
             longest_gap: Duration::ZERO,
             errors: 0,
         };
-        let mut again = 0;
+        let mut to_send = 0;
         while last < started + BEFORE + AFTER {
             let now = Instant::now();
-            ensure!(now < started + TIMEOUT, "no put for a long time: {seen:?}");
+            ensure!(now < started + TIMEOUT, "timed out waiting for puts to resume: {impact:?}");
             if now >= started + BEFORE
-                && let Some(act) = act.take()
+                && let Some(disrupt) = disrupt.take()
             {
-                act()?;
+                disrupt()?;
             }
             if now >= due {
                 due += USER_EVERY;
-                again += 1;
+                to_send += 1;
             }
-            for _ in 0..std::mem::take(&mut again) {
+            for _ in 0..std::mem::take(&mut to_send) {
                 self.put_somewhere(now)?;
             }
             for lane in &mut self.lanes {
-                let news = lane.receive(&mut self.put)?;
-                again += news.again;
-                seen.errors += news.errors.len();
-                if !news.acknowledged.is_empty() {
+                let outcomes = lane.receive(&mut self.put)?;
+                to_send += outcomes.again;
+                impact.errors += outcomes.errors.len();
+                if !outcomes.acknowledged.is_empty() {
                     let now = Instant::now();
-                    seen.longest_gap = seen.longest_gap.max(now - last);
+                    impact.longest_gap = impact.longest_gap.max(now - last);
                     last = now;
                 }
             }
-            // Fine enough for gaps between answers.
+            // Poll often enough to time the gaps between responses.
             std::thread::sleep(USER_EVERY / 8);
         }
-        Ok(seen)
+        Ok(impact)
     }
 
     fn put_somewhere(&mut self, now: Instant) -> Result<()> {
         let usable = self.lanes.iter_mut().find(|lane| lane.is_usable());
         let Some(lane) = usable else {
             let tried: Vec<_> = self.lanes.iter().map(|lane| lane.address).collect();
-            anyhow::bail!("none of {tried:?} takes a put");
+            anyhow::bail!("no usable connection to any of {tried:?}");
         };
         lane.put(&mut self.put, now);
         Ok(())

@@ -27,7 +27,7 @@ pub(super) fn groups(size: Size) -> Vec<Group> {
             ),
             Spec::load(
                 "json-list",
-                "list of 10,000 keys as JSON, one after the other",
+                "list of 10,000 keys as JSON, sequential",
                 load(Kind::List, 1),
             ),
         ],

@@ -1,4 +1,4 @@
-//! Many leases that end together.
+//! Measures put latency while many leases expire at once.
 
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
@@ -18,28 +18,28 @@ use crate::results::Outcome;
 use crate::target::Target;
 use crate::workload::{Request, Step, Workload};
 
-/// Keys of leases are longer than those of other loads, so that a watcher sees only them.
+/// Leased keys are padded, so that a watcher can select only them.
 const KEY_BYTES: usize = KEY_BYTES_MIN + 5;
 const IN_FLIGHT: usize = 100;
 
-/// How long all leases may take to go after they ended.
+/// Time limit for deleting all keys after their leases expire.
 const GONE_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(super) fn mass_expiry(size: Size) -> Spec {
     let leases = size.pick(50, 10_000, 100_000);
     let what =
-        format!("{leases} leases that end within a second, each with a key; puts, 500 per second");
-    let play = move |stage: &mut Stage<'_>| {
-        let (target, lead) = (stage.servers.target(), lead(stage.size));
-        expire(&target, leases, lead, 500.0, stage.times)
+        format!("{leases} leases with one key each expire within a second; 500 puts per second");
+    let run_round = move |context: &mut Stage<'_>| {
+        let (target, lead) = (context.servers.target(), lead(context.size));
+        expire(&target, leases, lead, 500.0, context.times)
     };
-    Spec::new("mass-expiry", &what, play)
-        .figure("gone", "end of the last lease until all keys are gone", "s")
+    Spec::new("mass-expiry", &what, run_round)
+        .figure("gone", "time from the last expiry until all keys are deleted", "s")
         .written(&format!("{leases} leases with a key each"))
         .long()
 }
 
-/// How long before their end leases begin to be granted.
+/// Counted from the first grant.
 fn lead(size: Size) -> Duration {
     size.pick(
         Duration::from_secs(10),
@@ -48,7 +48,7 @@ fn lead(size: Size) -> Duration {
     )
 }
 
-/// Puts, so many per second, first alone and then while leases end that were granted within `lead`.
+/// Runs `rate` puts per second, first alone and then during the expiry. All grants must finish within `lead`.
 pub(crate) fn expire(
     target: &Target,
     leases: u64,
@@ -60,42 +60,41 @@ pub(crate) fn expire(
     let quiet = accept(measure::run(&puts, target, times)?)?;
     let due = Instant::now() + lead;
     grant(target.first()?, leases, due)?;
-    let mut audience =
+    let mut watchers =
         Audience::of_range(target, 1, 1, (b"/bench/k".to_vec(), b"/bench/l".to_vec()))?;
     let left = due.checked_duration_since(Instant::now());
     let times = Times {
-        warm_up: left.context("granting took longer than the leases last")?,
+        warm_up: left.context("granting the leases took longer than their TTL")?,
         window: times.window.max(Duration::from_secs(1)),
     };
     let (run, gone) = measure::run_during(&puts, target, times, move |_| {
         let mut events = 0;
         while events < leases {
-            events += audience.take()?;
+            events += watchers.take()?;
             ensure!(
                 Instant::now() < due + GONE_TIMEOUT,
-                "{events} of {leases} keys are gone"
+                "timed out: only {events} of {leases} leased keys were deleted"
             );
         }
-        // Times to live are whole seconds: the first lease ends up to one before the last, which is due now.
+        // TTLs are whole seconds, so the leases expire within the second before `due`.
         Ok(Instant::now().saturating_duration_since(due))
     })?;
     Ok(Outcome::default()
         .phase("quiet", quiet)
-        .phase("leases end", accept(run)?)
+        .phase("leases expire", accept(run)?)
         .figure("gone", gone.as_secs_f64()))
 }
 
-/// Grants leases with their keys.
 fn grant(endpoint: &Endpoint, leases: u64, due: Instant) -> Result<()> {
-    for what in [What::Grant, What::Attach] {
+    for step in [What::Grant, What::Attach] {
         let workload = Prepare {
             due,
-            what,
+            what: step,
             next: 0,
             message: Vec::new(),
         };
-        let lane: (&Endpoint, Box<dyn Workload>) = (endpoint, Box::new(workload));
-        let driver = Driver::open(vec![lane], IN_FLIGHT, Pace::Closed)?;
+        let connection: (&Endpoint, Box<dyn Workload>) = (endpoint, Box::new(workload));
+        let driver = Driver::open(vec![connection], IN_FLIGHT, Pace::Closed)?;
         driver.run(Extent::Count(leases), &AtomicU64::new(0))?;
     }
     Ok(())
@@ -107,7 +106,8 @@ enum What {
     Attach,
 }
 
-/// Grants leases that all end at the same time, or puts their keys. Not measured, so requests are encoded as they go.
+/// Grants leases with a common deadline, or attaches their keys. Not measured, so requests are encoded on
+/// demand.
 struct Prepare {
     due: Instant,
     what: What,

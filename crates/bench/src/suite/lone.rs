@@ -1,4 +1,4 @@
-//! One member: every kind of request.
+//! Scenarios for each request type on a single-member cluster.
 
 use std::time::{Duration, Instant};
 
@@ -36,7 +36,7 @@ pub(super) fn groups(size: Size) -> Vec<Group> {
 }
 
 fn over_tls(size: Size) -> Vec<Spec> {
-    let spec = |name, what, kind| Spec::load(name, what, small(Load::new(kind), size));
+    let spec = |name, description, kind| Spec::load(name, description, small(Load::new(kind), size));
     vec![
         spec("tls-put", "put over TLS, 100 × 10", Kind::Put),
         spec(
@@ -52,15 +52,15 @@ fn over_tls(size: Size) -> Vec<Spec> {
     ]
 }
 
-/// The load of `put`, so the two differ by the cost of authentication.
+/// Same load as the `put` scenario, to isolate the cost of authentication.
 fn put_as_user(size: Size) -> Spec {
-    let what = "put by a user with a prefix permission, 100 × 10";
+    let description = "put by a user with a prefix permission, 100 × 10";
     Spec::load_on(
         "put-user",
-        what,
+        description,
         small(Load::new(Kind::Put), size),
-        |stage| {
-            let mut target = stage.servers.target();
+        |context| {
+            let mut target = context.servers.target();
             let token = api::enable_auth(target.first()?)?;
             target.endpoints[0].token = Some(token);
             Ok(target)
@@ -94,7 +94,7 @@ fn requests(size: Size) -> Vec<Spec> {
             "put, 100 connections × 10 in flight",
             many(Kind::Put),
         ),
-        Spec::load("put-sequential", "put, one after the other", one(Kind::Put)),
+        Spec::load("put-sequential", "put, sequential", one(Kind::Put)),
         Spec::load("put-steady", "put, 2,000 per second (open loop)", steady),
         Spec::load(
             "range",
@@ -103,7 +103,7 @@ fn requests(size: Size) -> Vec<Spec> {
         ),
         Spec::load(
             "range-sequential",
-            "linearizable range of one key, one after the other",
+            "linearizable range of one key, sequential",
             one(Kind::Range),
         ),
         Spec::load("txn", "compare-and-put txn, 100 × 10", many(Kind::Txn)),
@@ -119,12 +119,12 @@ fn requests(size: Size) -> Vec<Spec> {
         ),
         Spec::load(
             "list",
-            "list 10,000 of 20,000 keys, one after the other",
+            "list 10,000 of 20,000 keys, sequential",
             list,
         ),
         Spec::load(
             "page",
-            "page of 500 of 20,000 keys with count, one after the other",
+            "page of 500 of 20,000 keys with count, sequential",
             page,
         ),
     ]
@@ -159,18 +159,18 @@ fn watches(size: Size) -> Vec<Spec> {
     };
     let put_watched = Spec::new(
         "put-watched",
-        "put, 20 per second, while 10,000 watchers on 10 streams get each",
-        move |stage| {
-            let target = stage.servers.target();
-            let outcome = Outcome::default().phase("quiet", stage.run(&quiet, &target)?);
-            Ok(outcome.phase("watched", stage.run(&watched, &target)?))
+        "put, 20 per second, with 10,000 watchers on 10 streams",
+        move |context| {
+            let target = context.servers.target();
+            let outcome = Outcome::default().phase("quiet", context.run(&quiet, &target)?);
+            Ok(outcome.phase("watched", context.run(&watched, &target)?))
         },
     );
     let (streams, many) = size.pick((5, 50), (200, 100_000), (2000, 1_000_000));
     let memory = Spec::new(
         "watchers-memory",
         &format!("{many} watchers on {streams} connections"),
-        move |stage| watchers_memory(stage, streams, many),
+        move |context| watchers_memory(context, streams, many),
     );
     vec![
         Spec::load(
@@ -184,7 +184,7 @@ fn watches(size: Size) -> Vec<Spec> {
             watch(size.pick(20, 1000, 1000)),
         ),
         put_watched,
-        memory.figure("resident", "memory, resident", "MB").figure(
+        memory.figure("resident", "resident memory", "MB").figure(
             "per_watcher",
             "memory per watcher",
             "B",
@@ -192,12 +192,12 @@ fn watches(size: Size) -> Vec<Spec> {
     ]
 }
 
-fn watchers_memory(stage: &mut Stage<'_>, streams: usize, watchers: usize) -> Result<Outcome> {
-    let target = stage.servers.target();
+fn watchers_memory(context: &mut Stage<'_>, streams: usize, watchers: usize) -> Result<Outcome> {
+    let target = context.servers.target();
     let before = Memory::of(&target.pids)?.resident_bytes as f64;
-    let audience = Audience::open(&target, streams, watchers)?;
+    let open_watchers = Audience::open(&target, streams, watchers)?;
     let after = Memory::of(&target.pids)?.resident_bytes as f64;
-    drop(audience);
+    drop(open_watchers);
     Ok(Outcome::default()
         .figure("resident", after / MEGABYTE)
         .figure("per_watcher", (after - before) / watchers as f64))
@@ -221,11 +221,12 @@ fn leases(size: Size) -> Vec<Spec> {
 }
 
 fn idle() -> Spec {
-    let play = |stage: &mut Stage<'_>| {
+    let run_round = |context: &mut Stage<'_>| {
         const SETTLES: Duration = Duration::from_millis(500);
-        // However short the other windows are: what such a process does it does rarely.
+        // Long at every suite size, because an idle process wakes rarely.
         const WINDOW: Duration = Duration::from_secs(10);
-        let pids = stage.servers.target().pids;
+        let pids = context.servers.target().pids;
+        // Let startup work finish, then sleep through the measurement window.
         std::thread::sleep(SETTLES);
         let (before, since) = (ThreadTimes::of(&pids)?, Instant::now());
         std::thread::sleep(WINDOW);
@@ -236,8 +237,8 @@ fn idle() -> Spec {
             .figure("cpu", percent)
             .figure("resident", resident))
     };
-    Spec::new("idle", "a member that is asked nothing", play)
+    Spec::new("idle", "idle member", run_round)
         .figure("cpu", "CPU", "% of a core")
-        .figure("resident", "memory, resident", "MB")
+        .figure("resident", "resident memory", "MB")
         .written("nothing")
 }

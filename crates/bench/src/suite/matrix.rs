@@ -1,4 +1,4 @@
-//! One member: connections × value sizes × shares of reads, to find a corner where it is slower.
+//! Varies connections, value size and read share on one member, to find weak spots.
 
 use std::time::Duration;
 
@@ -10,13 +10,12 @@ use crate::results::Outcome;
 
 const READ_PERCENTS: [u64; 3] = [2, 50, 98];
 
-/// Bytes in flight over all connections past which no server keeps up: what a disk takes while a request may wait (7 s)
-/// is less. Such a cell compares what is answered, and refusals are counted beside it; and quick ones have one turn.
+/// With more bytes in flight, no disk can finish requests within their 7 s timeout. Such cells count refusals
+/// instead of failing, and get one round in quick mode.
 const OVERLOAD_BYTES: usize = 1 << 30;
 
-/// With values from this size on every turn has new servers. What two servers still hold in memory after many large values
-/// is more than a machine has, and so are on the disk the data of all turns; filling in takes less time than it does with
-/// small values.
+/// From this value size on, each round starts new servers. Keeping both would exhaust memory and disk, and
+/// few large values are quick to preload.
 const FRESH_BYTES: usize = 64 << 10;
 
 const SIZES: [(usize, &str); 4] = [
@@ -28,8 +27,8 @@ const SIZES: [(usize, &str); 4] = [
 
 pub(super) fn groups(size: Size) -> Vec<Group> {
     let connections: &[usize] = size.pick(&[1, 3], &[1, 16, 256, 2048], &[1, 16, 256, 2048]);
-    let group = |(value_bytes, words): &(usize, &str)| {
-        // Not so many large ones that filling them in takes longer than measuring.
+    let group = |(value_bytes, label): &(usize, &str)| {
+        // Keeps preloading shorter than the measurement.
         const FILL_BYTES: u64 = 64 << 20;
         let count = FILL_BYTES / *value_bytes as u64;
         let keys = KeySpace::short(count.clamp(16, size.pick(50, 10_000, 10_000)), *value_bytes);
@@ -44,9 +43,9 @@ pub(super) fn groups(size: Size) -> Vec<Group> {
                     ..Load::new(Kind::Mixed)
                 };
                 let name = format!("matrix-{connections}-{value_bytes}-{read_percent}");
-                let what = format!("{connections} connections, {words}, {read_percent} % reads");
+                let description = format!("{connections} connections, {label}, {read_percent} % reads");
                 let is_overload = load.connections * value_bytes > OVERLOAD_BYTES;
-                let mut cell = cell(&name, &what, load, is_overload);
+                let mut cell = cell(&name, &description, load, is_overload);
                 cell.is_long = is_overload && size == Size::Quick;
                 scenarios.push(cell);
             }
@@ -58,12 +57,11 @@ pub(super) fn groups(size: Size) -> Vec<Group> {
     SIZES.iter().map(group).collect()
 }
 
-/// Like any load on a fixture, but as long as it must be for what is in flight.
-fn cell(name: &str, what: &str, load: Load, is_overload: bool) -> Spec {
+fn cell(name: &str, description: &str, load: Load, is_overload: bool) -> Spec {
     let own = load.clone();
-    let spec = Spec::new(name, what, move |stage| {
-        let target = stage.servers.target();
-        let times = times(stage, own.connections * own.keys.value_bytes);
+    let spec = Spec::new(name, description, move |context| {
+        let target = context.servers.target();
+        let times = times(context, own.connections * own.keys.value_bytes);
         let run = measure::run(&own, &target, times)?;
         if !is_overload {
             return Ok(Outcome::of(accept(run)?));
@@ -81,23 +79,23 @@ fn cell(name: &str, what: &str, load: Load, is_overload: bool) -> Spec {
     spec
 }
 
-/// There are many cells, so quick ones are shorter than other quick runs; where much is in flight, every connection has
-/// to get some answers even at the speed of a slow disk, unless there are too many for that: then it takes until memory
-/// that is touched for the first time has been, on both sides.
-fn times(stage: &Stage<'_>, bytes_in_flight: usize) -> Times {
+/// Quick runs are halved because there are many cells. Durations grow with the bytes in flight, so that each
+/// connection gets responses even from a slow disk. Under overload, the warm-up also covers first-touch page
+/// faults.
+fn times(context: &Stage<'_>, bytes_in_flight: usize) -> Times {
     const SLOW_BYTES_PER_SECOND: f64 = 100e6;
     const ROUND_SECONDS_MAX: f64 = 12.0;
     let round = bytes_in_flight as f64 / SLOW_BYTES_PER_SECOND;
     let round = Duration::from_secs_f64(round.min(ROUND_SECONDS_MAX));
-    let short = stage.size.pick(1.0, 0.5, 1.0);
+    let short = context.size.pick(1.0, 0.5, 1.0);
     let settles = if bytes_in_flight > OVERLOAD_BYTES {
         round
     } else {
         round / 2
     };
     Times {
-        warm_up: stage.times.warm_up.mul_f64(short) + settles,
-        window: stage.times.window.mul_f64(short).max(round * 2),
+        warm_up: context.times.warm_up.mul_f64(short) + settles,
+        window: context.times.window.mul_f64(short).max(round * 2),
     }
 }
 

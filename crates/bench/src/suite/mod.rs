@@ -1,8 +1,8 @@
-//! What is measured under which name: groups of scenarios with what must be there before.
+//! Benchmark scenarios, grouped by the servers and data they need.
 //!
-//! A scenario is a function on a stage: servers that run, filled as the group says. It returns phases (a load under a
-//! condition), figures (single numbers) and series (numbers over time). The runner ([`crate::compare`]) sets the
-//! stages and lets the sides take turns.
+//! A scenario is a function that runs against prepared servers. It returns phases (a load under some
+//! condition), figures (single values) and time series. [`crate::compare`] starts the servers and alternates
+//! between them.
 
 mod churn;
 mod cluster;
@@ -29,9 +29,9 @@ use crate::target::Target;
 /// A named set of scenarios.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Suite {
-    /// One member: every kind of request
+    /// One member: every request type
     Lone,
-    /// One member with much data: lists, memory, restart, snapshots, compaction, churn
+    /// One member with a large store: lists, memory, restart, snapshots, compaction, churn
     Store,
     /// Three members: puts, reads, fail-over, a new member
     Cluster,
@@ -43,19 +43,19 @@ pub(crate) enum Suite {
     V2,
 }
 
-/// How much work scenarios are.
+/// Scales the duration and data volume of scenarios.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Size {
-    /// Seconds; for tests of this tool, the numbers mean nothing
+    /// Seconds per suite; only for testing this tool
     Smoke,
     /// Minutes per suite
     Quick,
-    /// An hour and more per suite
+    /// An hour or more per suite
     Full,
 }
 
 impl Size {
-    /// The one of three that is meant.
+    /// Returns the argument that corresponds to this size.
     pub(crate) fn pick<T>(self, smoke: T, quick: T, full: T) -> T {
         match self {
             Self::Smoke => smoke,
@@ -64,7 +64,6 @@ impl Size {
         }
     }
 
-    /// Length of a run.
     pub(crate) fn times(self) -> Times {
         let (warm_up, window) = self.pick((50, 200), (500, 2000), (2000, 10_000));
         Times {
@@ -73,51 +72,47 @@ impl Size {
         }
     }
 
-    /// Turns of each side.
     pub(crate) fn rounds(self) -> usize {
         self.pick(1, 2, 5)
     }
 }
 
-/// Scenarios that have the same servers or the same kind of them.
+/// Scenarios that share a fixture.
 pub(crate) struct Group {
     pub(crate) fixture: Fixture,
     pub(crate) scenarios: Vec<Spec>,
 }
 
-/// What is there before a scenario begins.
+/// The servers and data a scenario starts with.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Fixture {
     pub(crate) members: usize,
-    /// Every turn has new servers; else a side's servers stay for the whole group.
+    /// Whether each round gets new servers, instead of reusing them for the whole group.
     pub(crate) is_fresh: bool,
-    /// Keys that are filled in.
+    /// Keys to preload.
     pub(crate) keys: Option<KeySpace>,
-    /// Flags of all servers.
+    /// Extra server flags.
     pub(crate) flags: Vec<String>,
-    /// Memory that a side's servers have; none: all there is.
+    /// Memory limit for each side's servers.
     pub(crate) memory_bytes: Option<u64>,
     /// Whether clients need TLS and a certificate.
     pub(crate) has_tls: bool,
 }
 
-/// A scenario that can be played.
 pub(crate) struct Spec {
     pub(crate) name: String,
     pub(crate) what: String,
     pub(crate) load: Option<Load>,
-    /// What the scenario itself writes before it measures.
+    /// Describes the data the scenario itself preloads.
     pub(crate) written_before: String,
     pub(crate) figures: Vec<Figure>,
-    /// Where one turn is long, there is but one.
+    /// Set for scenarios that take too long to repeat.
     pub(crate) is_long: bool,
     pub(crate) play: Play,
 }
 
-/// One turn.
 type Play = Box<dyn Fn(&mut Stage<'_>) -> Result<Outcome>>;
 
-/// Where a scenario plays.
 pub(crate) struct Stage<'a> {
     pub(crate) servers: &'a mut Servers,
     pub(crate) times: Times,
@@ -125,7 +120,6 @@ pub(crate) struct Stage<'a> {
 }
 
 impl Fixture {
-    /// New servers without data for every turn.
     fn fresh(members: usize) -> Self {
         Self {
             members,
@@ -134,7 +128,7 @@ impl Fixture {
         }
     }
 
-    /// Servers with keys that stay for all scenarios of the group.
+    /// The servers are reused for all scenarios of the group.
     fn filled(members: usize, keys: KeySpace) -> Self {
         Self {
             members,
@@ -148,7 +142,7 @@ impl Fixture {
         self
     }
 
-    /// Servers may hold more than the 2 GiB that they allow by themselves.
+    /// Raises the default quota of 2 GiB.
     fn large(self) -> Self {
         self.flag("--quota-backend-bytes=107374182400")
     }
@@ -157,39 +151,39 @@ impl Fixture {
 impl Spec {
     fn new(
         name: &str,
-        what: &str,
-        play: impl Fn(&mut Stage<'_>) -> Result<Outcome> + 'static,
+        description: &str,
+        run_round: impl Fn(&mut Stage<'_>) -> Result<Outcome> + 'static,
     ) -> Self {
         Self {
             name: name.to_owned(),
-            what: what.to_owned(),
+            what: description.to_owned(),
             load: None,
             written_before: String::new(),
             figures: Vec::new(),
             is_long: false,
-            play: Box::new(play),
+            play: Box::new(run_round),
         }
     }
 
-    /// A load on all members; its keys are filled in before if it needs them.
-    fn load(name: &str, what: &str, load: Load) -> Self {
-        Self::load_on(name, what, load, |stage| Ok(stage.servers.target()))
+    /// Runs a load on all members, preloading keys if needed.
+    fn load(name: &str, description: &str, load: Load) -> Self {
+        Self::load_on(name, description, load, |context| Ok(context.servers.target()))
     }
 
-    /// A load on some members.
+    /// Like `from_load`, on the members that `target` selects.
     fn load_on(
         name: &str,
-        what: &str,
+        description: &str,
         load: Load,
         target: impl Fn(&Stage<'_>) -> Result<Target> + 'static,
     ) -> Self {
         let own = load.clone();
-        let spec = Self::new(name, what, move |stage| {
-            let target = target(stage)?;
+        let spec = Self::new(name, description, move |context| {
+            let target = target(context)?;
             if own.needs_keys() {
                 load::fill(own.keys, own.keys.count, &target)?;
             }
-            Ok(Outcome::of(stage.run(&own, &target)?))
+            Ok(Outcome::of(context.run(&own, &target)?))
         });
         Self {
             written_before: load.written_before(),
@@ -198,12 +192,12 @@ impl Spec {
         }
     }
 
-    /// The same on keys that the fixture has filled in.
-    fn load_on_fixture(name: &str, what: &str, load: Load) -> Self {
+    /// Uses the keys that the fixture preloaded.
+    fn load_on_fixture(name: &str, description: &str, load: Load) -> Self {
         let own = load.clone();
-        let spec = Self::new(name, what, move |stage| {
-            let target = stage.servers.target();
-            Ok(Outcome::of(stage.run(&own, &target)?))
+        let spec = Self::new(name, description, move |context| {
+            let target = context.servers.target();
+            Ok(Outcome::of(context.run(&own, &target)?))
         });
         Self {
             load: Some(load),
@@ -211,10 +205,10 @@ impl Spec {
         }
     }
 
-    fn figure(mut self, name: &str, what: &str, unit: &str) -> Self {
+    fn figure(mut self, name: &str, description: &str, unit: &str) -> Self {
         self.figures.push(Figure {
             name: name.to_owned(),
-            what: what.to_owned(),
+            what: description.to_owned(),
             unit: unit.to_owned(),
         });
         self
@@ -225,20 +219,19 @@ impl Spec {
         self
     }
 
-    fn written(mut self, what: &str) -> Self {
-        what.clone_into(&mut self.written_before);
+    fn written(mut self, description: &str) -> Self {
+        description.clone_into(&mut self.written_before);
         self
     }
 }
 
 impl Stage<'_> {
-    /// One run; a call that fails fails the turn.
+    /// Fails if any call fails.
     pub(crate) fn run(&self, load: &Load, target: &Target) -> Result<Run> {
         accept(measure::run(load, target, self.times)?)
     }
 }
 
-/// A run in which calls failed counts for nothing.
 pub(crate) fn accept(run: Run) -> Result<Run> {
     if !run.refused.is_empty() {
         bail!("calls failed: {:?} {:?}", run.refused, run.refusal);
@@ -246,7 +239,7 @@ pub(crate) fn accept(run: Run) -> Result<Run> {
     Ok(run)
 }
 
-/// A steady stream of puts under which something else is tried: equal for both sides, whatever they can do.
+/// A fixed rate puts the same load on both servers, regardless of their capacity.
 fn steady_puts(keys: KeySpace, per_second: f64) -> Load {
     Load {
         connections: 10,
@@ -257,7 +250,6 @@ fn steady_puts(keys: KeySpace, per_second: f64) -> Load {
     }
 }
 
-/// The groups of a suite.
 pub(crate) fn groups(suite: Suite, size: Size) -> Vec<Group> {
     match suite {
         Suite::Lone => lone::groups(size),
@@ -269,7 +261,7 @@ pub(crate) fn groups(suite: Suite, size: Size) -> Vec<Group> {
     }
 }
 
-/// The scenarios with these names, or names that begin so (`matrix-2048-*`), of all suites, in their groups.
+/// Selects scenarios from all suites by name or prefix (`matrix-2048-*`).
 pub(crate) fn chosen(names: &[String], size: Size) -> Result<Vec<Group>> {
     let mut all: Vec<Group> = Suite::value_variants()
         .iter()
@@ -279,17 +271,17 @@ pub(crate) fn chosen(names: &[String], size: Size) -> Result<Vec<Group>> {
         .iter()
         .flat_map(|group| group.scenarios.iter().map(|spec| spec.name.clone()))
         .collect();
-    let is_meant = |name: &String, known: &String| match name.strip_suffix('*') {
+    let is_match = |name: &String, known: &String| match name.strip_suffix('*') {
         Some(start) => known.starts_with(start),
         None => name == known,
     };
-    let is_unknown = |name: &&String| !known.iter().any(|known| is_meant(name, known));
+    let is_unknown = |name: &&String| !known.iter().any(|known| is_match(name, known));
     if let Some(unknown) = names.iter().find(is_unknown) {
-        bail!("no scenario {unknown}; there are {}", known.join(", "));
+        bail!("unknown scenario {unknown}; available: {}", known.join(", "));
     }
     for group in &mut all {
         let scenarios = &mut group.scenarios;
-        scenarios.retain(|spec| names.iter().any(|name| is_meant(name, &spec.name)));
+        scenarios.retain(|spec| names.iter().any(|name| is_match(name, &spec.name)));
     }
     all.retain(|group| !group.scenarios.is_empty());
     Ok(all)
@@ -312,7 +304,7 @@ mod tests {
                     .iter()
                     .flat_map(|group| &group.scenarios)
                 {
-                    assert!(seen.insert(spec.name.clone()), "{} twice", spec.name);
+                    assert!(seen.insert(spec.name.clone()), "duplicate scenario name {}", spec.name);
                 }
             }
         }
@@ -336,7 +328,7 @@ mod tests {
             unknown
                 .unwrap_err()
                 .to_string()
-                .starts_with("no scenario pot; there are put")
+                .starts_with("unknown scenario pot; available: put")
         );
     }
 }

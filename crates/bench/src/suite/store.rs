@@ -1,4 +1,4 @@
-//! One member with much data.
+//! Scenarios for one member with a large store.
 
 use std::time::{Duration, Instant};
 
@@ -25,7 +25,6 @@ pub(super) fn groups(size: Size) -> Vec<Group> {
     groups
 }
 
-/// Keys of 64 B with 256 B.
 fn wide_keys(count: u64) -> KeySpace {
     KeySpace {
         count,
@@ -34,10 +33,10 @@ fn wide_keys(count: u64) -> KeySpace {
     }
 }
 
-/// Reading, keeping and reopening many keys.
+/// Memory, reads, snapshots and restarts with many keys.
 fn wide(size: Size) -> Group {
     let keys = wide_keys(size.pick(2000, 1_000_000, 1_000_000));
-    let words = size.pick("2,000", "1 M", "1 M");
+    let count_label = size.pick("2,000", "1 M", "1 M");
     let list = Load {
         keys,
         limit: size.pick(100, 10_000, 10_000),
@@ -51,35 +50,35 @@ fn wide(size: Size) -> Group {
     Group {
         fixture: Fixture::filled(1, keys).large(),
         scenarios: vec![
-            memory(&format!("memory with {words} keys of 64 B with 256 B each")),
+            memory(&format!("memory with {count_label} keys of 64 B and 256 B values")),
             Spec::load_on_fixture(
                 "list-wide",
-                &format!("list {} of {words} keys", list.limit),
+                &format!("list {} of {count_label} keys", list.limit),
                 list,
             ),
             Spec::load_on_fixture(
                 "page-wide",
-                &format!("page of 500 of {words} keys with count"),
+                &format!("page of 500 of {count_label} keys with count"),
                 page,
             ),
-            snapshot(&format!("snapshot of {words} keys, nothing else to do")),
-            restart("restart", &format!("restart with {words} keys")),
+            snapshot(&format!("snapshot of {count_label} keys on an idle member")),
+            restart("restart", &format!("restart with {count_label} keys")),
         ],
     }
 }
 
-fn memory(what: &str) -> Spec {
-    let play = |stage: &mut Stage<'_>| {
-        let memory = Memory::of(&stage.servers.target().pids)?;
+fn memory(description: &str) -> Spec {
+    let run_round = |context: &mut Stage<'_>| {
+        let memory = Memory::of(&context.servers.target().pids)?;
         Ok(memory_figures(Outcome::default(), memory))
     };
-    with_memory(Spec::new("memory", what, play)).long()
+    with_memory(Spec::new("memory", description, run_round)).long()
 }
 
 fn with_memory(spec: Spec) -> Spec {
     spec.figure("anonymous", "memory, anonymous", "MB")
         .figure("resident", "memory, with mapped files", "MB")
-        .figure("peak", "memory, resident at most", "MB")
+        .figure("peak", "peak resident memory", "MB")
 }
 
 fn memory_figures(outcome: Outcome, memory: Memory) -> Outcome {
@@ -89,62 +88,62 @@ fn memory_figures(outcome: Outcome, memory: Memory) -> Outcome {
         .figure("peak", memory.peak_bytes as f64 / MEGABYTE)
 }
 
-fn snapshot(what: &str) -> Spec {
-    let play = |stage: &mut Stage<'_>| {
+fn snapshot(description: &str) -> Spec {
+    let run_round = |context: &mut Stage<'_>| {
         let began = Instant::now();
-        let bytes = api::snapshot(stage.servers.target().first()?)? as f64;
+        let bytes = api::snapshot(context.servers.target().first()?)? as f64;
         let seconds = began.elapsed().as_secs_f64();
         Ok(Outcome::default()
             .figure("rate", bytes / seconds / MEGABYTE)
             .figure("bytes", bytes / MEGABYTE))
     };
-    Spec::new("snapshot", what, play)
+    Spec::new("snapshot", description, run_round)
         .figure("rate", "speed", "MB/s")
         .figure("bytes", "size", "MB")
 }
 
-fn restart(name: &str, what: &str) -> Spec {
-    let play = |stage: &mut Stage<'_>| {
-        let (before, revision) = api::count(stage.servers.target().first()?)?;
+fn restart(name: &str, description: &str) -> Spec {
+    let run_round = |context: &mut Stage<'_>| {
+        let (before, revision) = api::count(context.servers.target().first()?)?;
         let began = Instant::now();
-        stage.servers.end(0)?;
+        context.servers.end(0)?;
         let ended = began.elapsed();
-        let started = stage.servers.restart(0)?;
-        let target = stage.servers.target();
+        let started = context.servers.restart(0)?;
+        let target = context.servers.target();
         let memory = Memory::of(&target.pids)?;
         let after = api::count(target.first()?)?;
         ensure!(
             after == (before, revision),
-            "{before} keys at revision {revision} before, {after:?} after"
+            "restart changed the store: {before} keys at revision {revision} before, {after:?} after"
         );
         let outcome = Outcome::default()
             .figure("end", ended.as_secs_f64())
             .figure("start", started.as_secs_f64());
         Ok(memory_figures(outcome, memory))
     };
-    let spec = Spec::new(name, what, play)
-        .figure("end", "SIGTERM until the process is gone", "s")
-        .figure("start", "start until the first answer", "s");
+    let spec = Spec::new(name, description, run_round)
+        .figure("end", "time from SIGTERM to exit", "s")
+        .figure("start", "time from start to first response", "s");
     with_memory(spec).long()
 }
 
-/// Puts at a steady rate while something large goes on.
+/// Fixed-rate puts during compaction, snapshots and space reclamation.
 fn busy(size: Size) -> Group {
     let keys = KeySpace::short(size.pick(500, 100_000, 100_000), 256);
     let revisions = size.pick(1000, 200_000, 1_000_000);
     let rate = size.pick(200.0, 1000.0, 1000.0);
-    let overwrite = move |stage: &Stage<'_>| load::fill(keys, revisions, &stage.servers.target());
+    let overwrite = move |context: &Stage<'_>| load::fill(keys, revisions, &context.servers.target());
     let puts = move || Load {
         slice_seconds: Some(size.pick(0.1, 0.1, 0.5)),
         ..steady_puts(keys, rate)
     };
-    let words = size.pick("1,000", "200,000", "1 M");
+    let count_label = size.pick("1,000", "200,000", "1 M");
     let compaction = Spec::new(
         "put-compaction",
-        &format!("put, 1,000 per second, while {words} revisions are compacted"),
-        move |stage| {
-            overwrite(stage)?;
-            quiet_and(stage, &puts(), "compaction", |endpoint, _| {
+        &format!("put, 1,000 per second, while {count_label} revisions are compacted"),
+        move |context| {
+            overwrite(context)?;
+            quiet_and(context, &puts(), "compaction", |endpoint, _| {
                 let (_, revision) = api::count(endpoint)?;
                 api::compact(endpoint, revision, true)?;
                 Ok(None)
@@ -154,8 +153,8 @@ fn busy(size: Size) -> Group {
     let snapshot = Spec::new(
         "put-snapshot",
         "put, 1,000 per second, while snapshots are saved",
-        move |stage| {
-            quiet_and(stage, &puts(), "snapshot", |address, window| {
+        move |context| {
+            quiet_and(context, &puts(), "snapshot", |address, window| {
                 let (began, mut bytes) = (Instant::now(), 0);
                 while Instant::now() < window.until {
                     bytes += api::snapshot(address)?;
@@ -167,7 +166,7 @@ fn busy(size: Size) -> Group {
         },
     );
     let reclaim = reclaim(size, puts());
-    let overwritten = format!("{words} puts over them before each turn");
+    let overwritten = format!("{count_label} overwrites before each round");
     Group {
         fixture: Fixture::filled(1, keys).large(),
         scenarios: vec![
@@ -175,52 +174,53 @@ fn busy(size: Size) -> Group {
                 .written(&overwritten)
                 .figure("seconds", "compaction", "s"),
             snapshot
-                .figure("seconds", "until the last snapshot is there", "s")
-                .figure("result", "speed of snapshots", "MB/s"),
+                .figure("seconds", "time until the last snapshot completes", "s")
+                .figure("result", "snapshot throughput", "MB/s"),
             reclaim,
         ],
     }
 }
 
-/// Of two kinds of keys that were written by turns, one is written again and the history compacted: half of what lies in
-/// every old stretch of the history is dead. Kvorum then copies the other half by itself, which a Defragment does
-/// elsewhere. The compaction itself is another scenario's: it is over when the window begins, which is short enough for
-/// the copier to be busy in most of it.
+/// Interleaves two key sets, overwrites one and compacts, leaving every old segment half dead. Kvorum then
+/// merges segments by itself, while etcd needs Defragment. The window starts after the compaction and is
+/// short enough for the merge to fill most of it.
+///
+/// This is the only guard against merges that sync in large bursts, which delays WAL writes and raises p99.
 fn reclaim(size: Size, puts: Load) -> Spec {
     const VALUE_BYTES: usize = 16 << 10;
     const WINDOW_MAX: Duration = Duration::from_secs(3);
-    let stay = KeySpace {
+    let retained = KeySpace {
         count: size.pick(50, 12_000, 20_000),
         key_bytes: 32,
         value_bytes: VALUE_BYTES,
     };
-    let go = KeySpace {
+    let overwritten = KeySpace {
         key_bytes: 40,
-        ..stay
+        ..retained
     };
-    let what = "put, 1,000 per second, while half of the disk space is given back";
-    let play = move |stage: &mut Stage<'_>| {
-        let target = stage.servers.target();
+    let description = "put, 1,000 per second, while half of the disk space is reclaimed";
+    let run_round = move |context: &mut Stage<'_>| {
+        let target = context.servers.target();
         let endpoint = target.first()?;
         std::thread::scope(|scope| {
-            let staying = scope.spawn(|| load::fill(stay, stay.count, &target));
-            load::fill(go, go.count, &target)?;
-            staying.join().expect("it does not panic")
+            let preloader = scope.spawn(|| load::fill(retained, retained.count, &target));
+            load::fill(overwritten, overwritten.count, &target)?;
+            preloader.join().expect("the preload thread does not panic")
         })?;
-        load::fill(go, go.count, &target)?;
-        let quiet = stage.run(&puts, &target)?;
+        load::fill(overwritten, overwritten.count, &target)?;
+        let quiet = context.run(&puts, &target)?;
         let (_, revision) = api::count(endpoint)?;
         accept_timeout(api::compact(endpoint, revision, true))?;
         let times = Times {
-            window: stage.times.window.min(WINDOW_MAX),
-            ..stage.times
+            window: context.times.window.min(WINDOW_MAX),
+            ..context.times
         };
         let (run, (took, copied)) = measure::run_during(&puts, &target, times, move |window| {
             give_back(endpoint, window)
         })?;
         ensure!(
             size == Size::Smoke || copied.is_none_or(|bytes| bytes > 0.0),
-            "the copier did not run in the window"
+            "no segment merge ran during the measurement window"
         );
         let mut outcome = Outcome::default()
             .phase("quiet", quiet)
@@ -231,18 +231,18 @@ fn reclaim(size: Size, puts: Load) -> Spec {
         }
         Ok(outcome)
     };
-    Spec::new("put-reclaim", what, play)
+    Spec::new("put-reclaim", description, run_round)
         .written(&format!(
-            "{} and {}, by turns, the second kind twice",
-            stay.in_words(),
-            go.in_words()
+            "{} and {}, interleaved; the second set twice",
+            retained.in_words(),
+            overwritten.in_words()
         ))
         .figure("seconds", "Defragment", "s")
-        .figure("copied", "written by the copier in the window", "MB")
+        .figure("copied", "written by segment merges during the run", "MB")
 }
 
-/// Defragments when the window begins. Returns how long that took, and what the copier wrote in the window, in bytes,
-/// where there is one.
+/// Defragments at the start of the window. Returns the duration and, for Kvorum, the bytes written by segment
+/// merges in the window.
 fn give_back(endpoint: &Endpoint, window: Window) -> Result<(Duration, Option<f64>)> {
     const COPIED: &str = "kvorum_copier_bytes_total";
     let wait = |until: Instant| {
@@ -261,7 +261,7 @@ fn give_back(endpoint: &Endpoint, window: Window) -> Result<(Duration, Option<f6
     ))
 }
 
-/// A server that gives up waiting for its own compaction goes on with it.
+/// A compaction continues even if its request times out.
 fn accept_timeout(result: Result<()>) -> Result<()> {
     result.or_else(|error| {
         let timed_out = format!("{error:#}").contains("request timed out");
@@ -269,22 +269,21 @@ fn accept_timeout(result: Result<()>) -> Result<()> {
     })
 }
 
-/// Two phases: nothing else goes on; the other thing begins with the window. `seconds` is how long it took, `result` the
-/// number that it returned. A server that gives up waiting for its own compaction goes on with it, so the puts count and
-/// only the time is missing.
+/// Measures puts alone and then during `task`. Records the task's duration as `seconds` and its return value
+/// as `result`. If its request times out, the server keeps working, so only those figures are dropped.
 fn quiet_and(
-    stage: &Stage<'_>,
+    context: &Stage<'_>,
     puts: &Load,
     name: &str,
-    other: impl FnOnce(&Endpoint, Window) -> Result<Option<f64>> + Send,
+    task: impl FnOnce(&Endpoint, Window) -> Result<Option<f64>> + Send,
 ) -> Result<Outcome> {
-    let target = stage.servers.target();
+    let target = context.servers.target();
     let endpoint = target.first()?;
-    let quiet = stage.run(puts, &target)?;
-    let (run, (took, result)) = measure::run_during(puts, &target, stage.times, move |window| {
+    let quiet = context.run(puts, &target)?;
+    let (run, (took, result)) = measure::run_during(puts, &target, context.times, move |window| {
         std::thread::sleep(window.from.saturating_duration_since(Instant::now()));
         let began = Instant::now();
-        match other(endpoint, window) {
+        match task(endpoint, window) {
             Ok(result) => Ok((Some(began.elapsed()), result)),
             Err(error) if format!("{error:#}").contains("request timed out") => Ok((None, None)),
             Err(error) => Err(error),
@@ -304,17 +303,17 @@ fn quiet_and(
 
 fn restart_large(size: Size) -> Group {
     let keys = wide_keys(size.pick(3000, 10_000_000, 10_000_000));
-    let words = size.pick("3,000", "10 M", "10 M");
+    let count_label = size.pick("3,000", "10 M", "10 M");
     Group {
         fixture: Fixture::filled(1, keys).large(),
         scenarios: vec![restart(
             "restart-large",
-            &format!("restart with {words} keys"),
+            &format!("restart with {count_label} keys"),
         )],
     }
 }
 
-/// The same puts on 1 GB and on 20 GB, with 4 GiB of memory for the server and its pages.
+/// Compares 1 GB and 20 GB of data under a 4 GiB memory limit that includes the page cache.
 fn larger_than_memory(size: Size) -> Group {
     const VALUE_BYTES: usize = 1024;
     let limit = size.pick(1 << 30, 4 << 30, 4 << 30);
@@ -323,36 +322,36 @@ fn larger_than_memory(size: Size) -> Group {
     let large = KeySpace::short(count(size.pick(2 << 20, 20 << 30, 20 << 30)), VALUE_BYTES);
     let rate = size.pick(200.0, 1000.0, 1000.0);
     let measured =
-        move |stage: &Stage<'_>, keys: KeySpace, target: &Target| -> Result<(Run, Run)> {
+        move |context: &Stage<'_>, keys: KeySpace, target: &Target| -> Result<(Run, Run)> {
             load::fill(keys, keys.count, target)?;
-            // What was filled in goes to the disk before anything is measured.
-            std::thread::sleep(Duration::from_secs(1).min(stage.times.window));
+            // Let the preloaded data reach the disk before measuring.
+            std::thread::sleep(Duration::from_secs(1).min(context.times.window));
             let reads = Load {
                 keys,
                 ..Load::sequential(Kind::Range)
             };
-            let puts = stage.run(&steady_puts(keys, rate), target)?;
-            Ok((puts, stage.run(&reads, target)?))
+            let puts = context.run(&steady_puts(keys, rate), target)?;
+            Ok((puts, context.run(&reads, target)?))
         };
-    let play = move |stage: &mut Stage<'_>| {
-        let target = stage.servers.target();
-        let (small_puts, small_reads) = measured(stage, small, &target)?;
-        let (large_puts, large_reads) = measured(stage, large, &target)?;
+    let run_round = move |context: &mut Stage<'_>| {
+        let target = context.servers.target();
+        let (small_puts, small_reads) = measured(context, small, &target)?;
+        let (large_puts, large_reads) = measured(context, large, &target)?;
         Ok(Outcome::default()
             .phase("puts on 1 GB", small_puts)
             .phase("puts on 20 GB", large_puts)
             .phase("reads of 1 GB", small_reads)
             .phase("reads of 20 GB", large_reads))
     };
-    let what =
-        "20 GB of data with 4 GiB of memory: put, 1,000 per second; range, one after the other";
+    let description =
+        "20 GB of data with 4 GiB of memory: put, 1,000 per second; range, sequential";
     Group {
         fixture: Fixture {
             memory_bytes: Some(limit),
             ..Fixture::fresh(1).large()
         },
         scenarios: vec![
-            Spec::new("larger-than-memory", what, play)
+            Spec::new("larger-than-memory", description, run_round)
                 .written(&format!("{}, then {}", small.in_words(), large.in_words()))
                 .long(),
         ],

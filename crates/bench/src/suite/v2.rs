@@ -8,7 +8,7 @@ use crate::results::Outcome;
 
 pub(super) fn groups(size: Size) -> Vec<Group> {
     let keys = KeySpace::short(size.pick(200, 100_000, 100_000), 16);
-    let scenario = |name: &str, what: &str, kind, connections| {
+    let scenario = |name: &str, description: &str, kind, connections| {
         let load = Load {
             connections,
             keys,
@@ -16,12 +16,12 @@ pub(super) fn groups(size: Size) -> Vec<Group> {
             is_v2: true,
             ..Load::sequential(kind)
         };
-        let mut spec = Spec::new(name, what, {
+        let mut spec = Spec::new(name, description, {
             let load = load.clone();
-            move |stage| {
-                let target = stage.servers.target();
+            move |context| {
+                let target = context.servers.target();
                 json_load::fill_v2(keys, &target)?;
-                Ok(Outcome::of(stage.run(&load, &target)?))
+                Ok(Outcome::of(context.run(&load, &target)?))
             }
         });
         spec.load = Some(load);

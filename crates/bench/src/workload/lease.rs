@@ -12,14 +12,14 @@ use crate::fields::Fields;
 /// Time to live of the leases, in seconds: none expires during a run.
 const TTL_SECONDS: i64 = 3600;
 
-/// Renews some leases in turn, on one stream.
+/// Renews leases round-robin on one stream.
 pub(crate) struct KeepAlive {
     requests: Vec<(i64, Vec<u8>)>,
     next: usize,
 }
 
 impl KeepAlive {
-    /// Grants `leases` leases, at least one, and renews them.
+    /// Grants `leases` leases, but at least one.
     pub(crate) fn grant(endpoint: &Endpoint, leases: u64) -> Result<Self> {
         let mut requests = Vec::new();
         for _ in 0..leases.max(1) {
@@ -54,11 +54,11 @@ impl Workload for KeepAlive {
         }
     }
 
-    fn check(&mut self, number: u64, answer: &[u8]) -> Result<Step> {
-        let (id, ttl) = id_and_ttl(answer)?;
+    fn check(&mut self, number: u64, response: &[u8]) -> Result<Step> {
+        let (id, ttl) = id_and_ttl(response)?;
         ensure!(
             id == number && ttl == TTL_SECONDS as u64,
-            "renewed lease {number:x}, answered {id:x} for {ttl} s"
+            "keep-alive for lease {number:x} returned lease {id:x} with TTL {ttl} s"
         );
         Ok(Step::Done)
     }
@@ -94,22 +94,22 @@ impl Workload for Grant {
         }
     }
 
-    fn check(&mut self, _number: u64, answer: &[u8]) -> Result<Step> {
-        let (id, ttl) = id_and_ttl(answer)?;
+    fn check(&mut self, _number: u64, response: &[u8]) -> Result<Step> {
+        let (id, ttl) = id_and_ttl(response)?;
         ensure!(
             id != 0 && ttl == TTL_SECONDS as u64,
-            "granted lease {id:x} for {ttl} s"
+            "unexpected grant response: lease {id:x} with TTL {ttl} s"
         );
         Ok(Step::Done)
     }
 }
 
-/// Answers of grants and of renewals have these at the same places.
-fn id_and_ttl(answer: &[u8]) -> Result<(u64, u64)> {
+/// Grant and keep-alive responses use the same field numbers.
+fn id_and_ttl(response: &[u8]) -> Result<(u64, u64)> {
     const ID: u64 = 2;
     const TTL: u64 = 3;
     let (mut id, mut ttl) = (0, 0);
-    let mut fields = Fields(answer);
+    let mut fields = Fields(response);
     while let Some((field, value)) = fields.next()? {
         match field {
             ID => id = value.number(),

@@ -18,7 +18,7 @@ pub(crate) struct Mixed {
 }
 
 impl Mixed {
-    /// Over keys that are there; so many of a hundred operations read.
+    /// The keys must be preloaded.
     pub(crate) fn new(keys: KeySpace, read_percent: u64, serializable: bool, seed: u64) -> Self {
         Self {
             put: Put::random(keys, seed),
@@ -45,7 +45,7 @@ impl Workload for Mixed {
         } else {
             (PUT, self.put.next())
         };
-        // The lowest bit says whose number it is.
+        // The lowest bit records which inner workload made the request.
         Request {
             path,
             number: inner.number << 1 | path as u64,
@@ -53,11 +53,11 @@ impl Workload for Mixed {
         }
     }
 
-    fn check(&mut self, number: u64, answer: &[u8]) -> Result<Step> {
+    fn check(&mut self, number: u64, response: &[u8]) -> Result<Step> {
         if number & 1 == RANGE as u64 {
-            self.range.check(number >> 1, answer)
+            self.range.check(number >> 1, response)
         } else {
-            self.put.check(number >> 1, answer)
+            self.put.check(number >> 1, response)
         }
     }
 }

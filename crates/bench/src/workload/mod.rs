@@ -1,7 +1,6 @@
-//! What is asked, and what an answer must say.
+//! Workloads generate requests and validate responses.
 //!
-//! A load is a method or two, requests that were encoded before the run, and a check of every answer. An answer that
-//! the check refuses ends the run: numbers about a server that answers wrongly mean nothing.
+//! An invalid response fails the run, because the speed of an incorrect server is meaningless.
 
 mod lease;
 mod mixed;
@@ -19,23 +18,21 @@ pub(crate) use range::{List, Page, Range};
 pub(crate) use stm::Stm;
 pub(crate) use txn::CompareAndPut;
 
-/// One request.
 pub(crate) struct Request<'a> {
-    /// Place of the method in [`Workload::paths`].
+    /// Index into [`Workload::paths`].
     pub(crate) path: usize,
-    /// By it the answer is checked.
+    /// Passed back to the workload together with the response.
     pub(crate) number: u64,
     pub(crate) message: &'a [u8],
 }
 
-/// Where an operation stands after an answer.
+/// The state of an operation after a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// It is done.
     Done,
-    /// It goes on with [`Workload::follow`].
+    /// The operation continues with [`Workload::follow`].
     Further,
-    /// It goes on, and begins again because something else was faster.
+    /// Like `Continue`, but the operation restarts after a conflict.
     Again,
 }
 
@@ -44,25 +41,25 @@ pub(crate) trait Workload: Send {
     /// The methods, such as `/etcdserverpb.KV/Put`.
     fn paths(&self) -> &'static [&'static str];
 
-    /// Whether requests are messages on one stream, answered in order, and not calls of their own.
+    /// Whether requests are sent on one streaming call instead of as unary calls.
     fn is_stream(&self) -> bool {
         false
     }
 
-    /// The longest request there will be, in bytes.
+    /// Upper bound on the size of a request.
     fn request_bytes_max(&self) -> usize;
 
     /// The first request of the next operation.
     fn next(&mut self) -> Request<'_>;
 
-    /// Whether this answers the request with that number, and whether the operation is done with it.
+    /// Validates the response to request `number`.
     ///
     /// # Errors
     ///
-    /// What is wrong with the answer.
-    fn check(&mut self, number: u64, answer: &[u8]) -> Result<Step>;
+    /// If the response is invalid.
+    fn check(&mut self, number: u64, response: &[u8]) -> Result<Step>;
 
-    /// The next request of the operation that has this number; asked for only after a step that was not the last.
+    /// Returns the next request of an unfinished operation.
     fn follow(&mut self, _number: u64) -> Request<'_> {
         self.next()
     }

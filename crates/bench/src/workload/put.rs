@@ -12,7 +12,7 @@ use crate::api;
 use crate::fields::{Fields, header_revision};
 use crate::keys::{Dice, KeySpace, Template};
 
-/// Puts of one value under keys of a key space.
+/// Puts the same value under varying keys.
 pub(crate) struct Put {
     template: Template,
     keys: u64,
@@ -21,9 +21,9 @@ pub(crate) struct Put {
 
 enum Order {
     Random(Dice),
-    /// The puts that all connections have made together.
+    /// A counter shared by all connections.
     Ascending(Arc<AtomicU64>),
-    /// One of ten is new: every `step`th from `new` on.
+    /// One put in ten creates key `new`, which then advances by `step`.
     Growing {
         dice: Dice,
         new: u64,
@@ -32,20 +32,19 @@ enum Order {
 }
 
 impl Put {
-    /// Keys at random.
     pub(crate) fn random(keys: KeySpace, seed: u64) -> Self {
         Self::new(keys, Order::Random(Dice::new(seed)))
     }
 
-    /// All keys in order, and then from the start again; connections that share `made` share the work.
-    pub(crate) fn in_order(keys: KeySpace, made: Arc<AtomicU64>) -> Self {
-        Self::new(keys, Order::Ascending(made))
+    /// Cycles through the keys. Connections that share `put_count` split the work.
+    pub(crate) fn in_order(keys: KeySpace, put_count: Arc<AtomicU64>) -> Self {
+        Self::new(keys, Order::Ascending(put_count))
     }
 
-    /// Nine of ten overwrite a key, the tenth makes a new one: `new`, and then every `step`th after it.
+    /// Overwrites a key nine times in ten, and otherwise creates `new`, `new + step`, and so on.
     pub(crate) fn churn(keys: KeySpace, seed: u64, new: u64, step: u64) -> Self {
-        let dice = Dice::new(seed);
-        Self::new(keys, Order::Growing { dice, new, step })
+        let rng = Dice::new(seed);
+        Self::new(keys, Order::Growing { dice: rng, new, step })
     }
 
     fn new(keys: KeySpace, order: Order) -> Self {
@@ -57,7 +56,6 @@ impl Put {
     }
 }
 
-/// The put of key 0.
 pub(super) fn request(keys: KeySpace) -> PutRequest {
     PutRequest {
         key: keys.key(0).into(),
@@ -77,14 +75,14 @@ impl Workload for Put {
 
     fn next(&mut self) -> Request<'_> {
         let number = match &mut self.order {
-            Order::Random(dice) => dice.below(self.keys),
-            Order::Ascending(made) => made.fetch_add(1, Ordering::Relaxed) % self.keys,
-            Order::Growing { dice, new, step } => {
-                if dice.below(10) == 0 {
+            Order::Random(rng) => rng.below(self.keys),
+            Order::Ascending(put_count) => put_count.fetch_add(1, Ordering::Relaxed) % self.keys,
+            Order::Growing { dice: rng, new, step } => {
+                if rng.below(10) == 0 {
                     *new += *step;
                     *new - *step
                 } else {
-                    dice.below(self.keys)
+                    rng.below(self.keys)
                 }
             }
         };
@@ -95,15 +93,15 @@ impl Workload for Put {
         }
     }
 
-    fn check(&mut self, _number: u64, answer: &[u8]) -> Result<Step> {
+    fn check(&mut self, _number: u64, response: &[u8]) -> Result<Step> {
         let mut revision = 0;
-        let mut fields = Fields(answer);
+        let mut fields = Fields(response);
         while let Some((number, value)) = fields.next()? {
             if number == 1 {
                 revision = header_revision(value)?;
             }
         }
-        ensure!(revision > 1, "a put answered at revision {revision}");
+        ensure!(revision > 1, "put response has invalid revision {revision}");
         Ok(Step::Done)
     }
 }

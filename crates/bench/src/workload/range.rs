@@ -9,7 +9,7 @@ use crate::api;
 use crate::fields::Fields;
 use crate::keys::{self, Dice, KeySpace, Template};
 
-/// Reads of one key each, at random.
+/// Reads single random keys.
 pub(crate) struct Range {
     template: Template,
     expected: Template,
@@ -18,7 +18,7 @@ pub(crate) struct Range {
 }
 
 impl Range {
-    /// Out of keys that are there. `serializable`: without asking the leader.
+    /// The keys must be preloaded.
     pub(crate) fn new(keys: KeySpace, serializable: bool, seed: u64) -> Self {
         let request = RangeRequest {
             key: keys.key(0).into(),
@@ -52,20 +52,20 @@ impl Workload for Range {
         }
     }
 
-    fn check(&mut self, number: u64, answer: &[u8]) -> Result<Step> {
-        let found = Found::read(answer)?;
+    fn check(&mut self, number: u64, response: &[u8]) -> Result<Step> {
+        let found = Found::read(response)?;
         ensure!(
             found.listed == 1 && found.count == 1,
-            "a read of one key found {} of {}",
+            "expected one key, got {} with count {}",
             found.listed,
             found.count
         );
         let (key, value_bytes) = key_and_value(found.last)?;
-        let asked = self.expected.with(number);
+        let expected_key = self.expected.with(number);
         ensure!(
-            key == asked && value_bytes == self.keys.value_bytes,
-            "asked for {} with {} bytes, got {} with {value_bytes}",
-            String::from_utf8_lossy(asked),
+            key == expected_key && value_bytes == self.keys.value_bytes,
+            "expected key {} with a value of {} bytes, got {} with {value_bytes}",
+            String::from_utf8_lossy(expected_key),
             self.keys.value_bytes,
             String::from_utf8_lossy(key)
         );
@@ -73,7 +73,7 @@ impl Workload for Range {
     }
 }
 
-/// Reads of the first keys in order, many at a time.
+/// Reads the first keys of the key space in one request.
 pub(crate) struct List {
     request: Vec<u8>,
     listed: u64,
@@ -81,7 +81,7 @@ pub(crate) struct List {
 }
 
 impl List {
-    /// The first `limit` of the keys that are there; 0: all.
+    /// A `limit` of 0 lists all keys.
     pub(crate) fn new(keys: KeySpace, limit: u64, serializable: bool) -> Self {
         let request = RangeRequest {
             key: keys::PREFIX.as_bytes().to_vec().into(),
@@ -120,14 +120,13 @@ impl Workload for List {
         }
     }
 
-    fn check(&mut self, _number: u64, answer: &[u8]) -> Result<Step> {
-        Found::read(answer)?.must_be(self.listed, self.count)?;
+    fn check(&mut self, _number: u64, response: &[u8]) -> Result<Step> {
+        Found::read(response)?.must_be(self.listed, self.count)?;
         Ok(Step::Done)
     }
 }
 
-/// Reads all keys page after page, the way a client does that cannot take them at once. Every page tells how many keys
-/// there are from its start on.
+/// Reads all keys page by page. Each response also counts the remaining keys.
 pub(crate) struct Page {
     template: Template,
     keys: u64,
@@ -136,7 +135,7 @@ pub(crate) struct Page {
 }
 
 impl Page {
-    /// Pages of `limit` of the keys that are there; the first one begins at page `first`.
+    /// Starts at page `first`, with `limit` keys per page.
     pub(crate) fn new(keys: KeySpace, limit: u64, serializable: bool, first: u64) -> Self {
         let limit = limit.clamp(1, keys.count.max(1));
         let request = RangeRequest {
@@ -177,14 +176,13 @@ impl Workload for Page {
         }
     }
 
-    fn check(&mut self, number: u64, answer: &[u8]) -> Result<Step> {
+    fn check(&mut self, number: u64, response: &[u8]) -> Result<Step> {
         let left = self.keys - number;
-        Found::read(answer)?.must_be(self.limit.min(left), left)?;
+        Found::read(response)?.must_be(self.limit.min(left), left)?;
         Ok(Step::Done)
     }
 }
 
-/// The key, and how long its value is.
 fn key_and_value(pair: &[u8]) -> Result<(&[u8], usize)> {
     const KEY: u64 = 1;
     const VALUE: u64 = 5;
@@ -200,11 +198,10 @@ fn key_and_value(pair: &[u8]) -> Result<(&[u8], usize)> {
     Ok((key, value_bytes))
 }
 
-/// What a range answer holds.
 pub(super) struct Found<'a> {
     listed: u64,
     count: u64,
-    /// The last key with its value.
+    /// The last `KeyValue`, still encoded.
     pub(super) last: &'a [u8],
 }
 
@@ -212,14 +209,14 @@ impl<'a> Found<'a> {
     fn must_be(&self, listed: u64, count: u64) -> Result<()> {
         ensure!(
             self.listed == listed && self.count == count,
-            "a list of {} of {} keys, expected {listed} of {count}",
+            "list returned {} of {} keys, expected {listed} of {count}",
             self.listed,
             self.count
         );
         Ok(())
     }
 
-    pub(super) fn read(answer: &'a [u8]) -> Result<Self> {
+    pub(super) fn read(response: &'a [u8]) -> Result<Self> {
         const KVS: u64 = 2;
         const COUNT: u64 = 4;
         let mut found = Self {
@@ -227,7 +224,7 @@ impl<'a> Found<'a> {
             count: 0,
             last: &[],
         };
-        let mut fields = Fields(answer);
+        let mut fields = Fields(response);
         while let Some((number, value)) = fields.next()? {
             match number {
                 KVS => {
@@ -258,12 +255,12 @@ mod tests {
             value: vec![0; value_bytes].into(),
             ..KeyValue::default()
         });
-        let answer = RangeResponse {
+        let response = RangeResponse {
             kvs: kvs.collect(),
             count,
             ..RangeResponse::default()
         };
-        answer.encode_to_vec()
+        response.encode_to_vec()
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Transactions in software: read a key, and write it if nobody else did in between.
+//! Software transactional memory: read a key, then write it if it is unchanged.
 
 use anyhow::{Context, Result, ensure};
 use kvorum_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -15,10 +15,9 @@ use crate::keys::{Dice, KeySpace};
 const RANGE: usize = 0;
 const TXN: usize = 1;
 
-/// One operation is a read and as many attempts to write as it takes. The number of a request is its place in `open`.
+/// An operation reads and writes, retrying on conflict. Request numbers are indexes into `open`.
 ///
-/// The second request holds the revision that the first one found, so it is encoded when it is made; of all loads this
-/// is the one whose generator works for each request.
+/// The write depends on the revision that was read, so requests cannot be pre-encoded.
 pub(crate) struct Stm {
     keys: KeySpace,
     dice: Dice,
@@ -31,12 +30,12 @@ pub(crate) struct Stm {
 #[derive(Clone, Copy, Default)]
 struct Attempt {
     key: u64,
-    /// Of the key when it was read; 0: it is to be read.
+    /// The key's mod revision, or 0 if it has yet to be read.
     revision: u64,
 }
 
 impl Stm {
-    /// Keys at random out of those that are there. Few keys and many operations in flight make conflicts.
+    /// The keys must be preloaded. Fewer keys and more concurrency cause more conflicts.
     pub(crate) fn new(keys: KeySpace, seed: u64) -> Self {
         let put = RequestOp {
             request: Some(request_op::Request::RequestPut(put::request(keys))),
@@ -60,8 +59,8 @@ impl Stm {
         }
     }
 
-    fn request(&mut self, place: usize) -> Request<'_> {
-        let Attempt { key, revision } = self.open[place];
+    fn request(&mut self, index: usize) -> Request<'_> {
+        let Attempt { key, revision } = self.open[index];
         self.message.clear();
         let key = self.keys.key(key);
         let path = if revision == 0 {
@@ -87,7 +86,7 @@ impl Stm {
         };
         Request {
             path,
-            number: place as u64,
+            number: index as u64,
             message: &self.message,
         }
     }
@@ -104,42 +103,42 @@ impl Workload for Stm {
     }
 
     fn next(&mut self) -> Request<'_> {
-        let place = self.free.pop().unwrap_or_else(|| {
+        let index = self.free.pop().unwrap_or_else(|| {
             self.open.push(Attempt::default());
             self.open.len() - 1
         });
-        self.open[place] = Attempt {
+        self.open[index] = Attempt {
             key: self.dice.below(self.keys.count),
             revision: 0,
         };
-        self.request(place)
+        self.request(index)
     }
 
-    fn check(&mut self, number: u64, answer: &[u8]) -> Result<Step> {
+    fn check(&mut self, number: u64, response: &[u8]) -> Result<Step> {
         const MOD_REVISION: u64 = 3;
-        let place = number as usize;
-        let attempt = self.open.get_mut(place).context("an unknown attempt")?;
+        let index = number as usize;
+        let attempt = self.open.get_mut(index).context("received a response for an unknown STM attempt")?;
         if attempt.revision == 0 {
-            let mut fields = Fields(Found::read(answer)?.last);
+            let mut fields = Fields(Found::read(response)?.last);
             while let Some((field, value)) = fields.next()? {
                 if field == MOD_REVISION {
                     attempt.revision = value.number();
                 }
             }
-            ensure!(attempt.revision > 0, "key {} is not there", attempt.key);
+            ensure!(attempt.revision > 0, "key {} does not exist", attempt.key);
             return Ok(Step::Further);
         }
         attempt.revision = 0;
-        let (succeeded, responses) = txn::outcome(answer)?;
+        let (succeeded, responses) = txn::outcome(response)?;
         if !succeeded {
             ensure!(
                 responses == 0,
-                "a failed comparison with {responses} answers"
+                "failed transaction returned {responses} responses, expected 0"
             );
             return Ok(Step::Again);
         }
-        ensure!(responses == 1, "a put with {responses} answers");
-        self.free.push(place);
+        ensure!(responses == 1, "successful transaction returned {responses} responses, expected 1");
+        self.free.push(index);
         Ok(Step::Done)
     }
 
@@ -194,7 +193,7 @@ mod tests {
             Step::Further
         );
         assert_eq!(stm.check(number, &won.encode_to_vec()).unwrap(), Step::Done);
-        // The place is used again.
+        // The slot is reused.
         assert_eq!(stm.next().number, number);
         assert!(
             stm.check(number, &RangeResponse::default().encode_to_vec())

@@ -11,7 +11,7 @@ use crate::api;
 use crate::fields::Fields;
 use crate::keys::{Dice, KeySpace, Template};
 
-/// "If the key exists, put it": true for every key that was filled in before, so every transaction must succeed.
+/// Puts a key if it exists. All keys are preloaded, so every transaction must succeed.
 pub(crate) struct CompareAndPut {
     template: Template,
     dice: Dice,
@@ -19,7 +19,6 @@ pub(crate) struct CompareAndPut {
 }
 
 impl CompareAndPut {
-    /// Keys at random out of those that are there.
     pub(crate) fn new(keys: KeySpace, seed: u64) -> Self {
         let compare = Compare {
             result: CompareResult::Greater.into(),
@@ -62,22 +61,22 @@ impl Workload for CompareAndPut {
         }
     }
 
-    fn check(&mut self, _number: u64, answer: &[u8]) -> Result<Step> {
-        let (succeeded, responses) = outcome(answer)?;
+    fn check(&mut self, _number: u64, response: &[u8]) -> Result<Step> {
+        let (succeeded, responses) = outcome(response)?;
         ensure!(
             succeeded && responses == 1,
-            "a transaction on a key that exists: succeeded {succeeded}, {responses} responses"
+            "unexpected transaction result: succeeded {succeeded}, {responses} responses"
         );
         Ok(Step::Done)
     }
 }
 
-/// Whether the comparison held, and how many answers there are inside.
-pub(super) fn outcome(answer: &[u8]) -> Result<(bool, usize)> {
+/// Returns whether the transaction succeeded, and its number of responses.
+pub(super) fn outcome(response: &[u8]) -> Result<(bool, usize)> {
     const SUCCEEDED: u64 = 2;
     const RESPONSES: u64 = 3;
     let (mut succeeded, mut responses) = (false, 0);
-    let mut fields = Fields(answer);
+    let mut fields = Fields(response);
     while let Some((number, value)) = fields.next()? {
         match number {
             SUCCEEDED => succeeded = value.number() != 0,
