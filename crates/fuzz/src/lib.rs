@@ -1,11 +1,11 @@
-//! Damaged input for everything that parses files or network bytes.
+//! Fuzzes every parser of files or network input.
 //!
-//! A target ([`Target`]) is a function from bytes to nothing: it parses them and panics when a
-//! promise is broken. Whatever the bytes, no reader panics, takes more memory than the file is long
-//! for, or goes on forever; what opens without complaint is coherent in itself. The functions are the
-//! entry that any fuzzing engine wants; the engine here ([`Fuzzer`]) is a small one of our own that
-//! needs nothing beside the stable compiler. It spoils valid files, and makes their checksums right
-//! again in half of the cases, because a reader behind a checksum would otherwise see little.
+//! A [`Target`] parses bytes and panics if an invariant is broken. No input may cause a panic, an endless
+//! loop or allocations out of proportion to its size, and accepted input must be self-consistent.
+//!
+//! Targets would suit any fuzzing engine, but coverage-guided ones need a nightly compiler. [`Fuzzer`]
+//! instead mutates valid inputs at random. It repairs checksums half of the time, to reach the code behind
+//! them.
 
 mod json;
 mod network;
@@ -16,7 +16,7 @@ mod targets;
 pub use random::Random;
 pub use targets::Target;
 
-/// Makes inputs for a target, one after the other, from a seed.
+/// Generates a deterministic sequence of inputs for a target.
 #[derive(Debug)]
 pub struct Fuzzer {
     target: Target,
@@ -24,15 +24,14 @@ pub struct Fuzzer {
     seeds: Vec<Vec<u8>>,
 }
 
-/// Changes of one input at most.
+/// Maximum number of mutations per input.
 const EDITS_MAX: u64 = 6;
-/// One input in so many is not a spoiled file but any bytes.
+/// One input in this many is entirely random instead of mutated.
 const ANY_BYTES: u64 = 16;
-/// Length of any bytes, at most.
 const ANY_BYTES_MAX: u64 = 4096;
 
 impl Fuzzer {
-    /// The same seed makes the same inputs.
+    /// The same seed generates the same inputs.
     #[must_use]
     pub fn new(target: Target, seed: u64) -> Self {
         Self {
@@ -69,7 +68,7 @@ impl Fuzzer {
             0 => file[at] ^= 1 << self.random.below(8),
             1 => file[at] = self.random.byte(),
             2 => file.truncate(at),
-            // Numbers at the ends of what they can be.
+            // Boundary values.
             3 => {
                 let number = *self
                     .random
@@ -80,9 +79,9 @@ impl Fuzzer {
             }
             4 => {
                 let count = (self.random.below(64) as usize).min(file.len() - at);
-                let piece = file[at..at + count].to_vec();
+                let chunk = file[at..at + count].to_vec();
                 let to = self.random.below(length - count as u64 + 1) as usize;
-                file[to..to + count].copy_from_slice(&piece);
+                file[to..to + count].copy_from_slice(&chunk);
             }
             _ => {
                 let count = self.random.below(64);
@@ -97,7 +96,7 @@ impl Fuzzer {
 mod tests {
     use super::*;
 
-    /// Inputs per target in a test run; more by hand, see `docs/testing.md`.
+    /// Inputs per target. See `docs/testing.md` for longer runs.
     const INPUTS: usize = 4_000;
 
     #[test]
@@ -117,12 +116,12 @@ mod tests {
                 assert!(target.run(&seed), "{target:?}");
                 let mut sealed = seed.clone();
                 target.seal(&mut sealed);
-                assert_eq!(sealed, seed, "{target:?}: a right checksum stays");
+                assert_eq!(sealed, seed, "{target:?}: repairing a valid checksum must not change it");
             }
             let mut fuzzer = Fuzzer::new(target, 2);
             let inputs = (0..INPUTS).map(|_| fuzzer.input());
             let opened = inputs.filter(|input| target.run(input)).count();
-            assert!(opened > INPUTS / 100, "{target:?}: {opened} opened");
+            assert!(opened > INPUTS / 100, "{target:?}: only {opened} inputs were accepted");
         }
     }
 

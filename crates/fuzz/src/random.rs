@@ -1,11 +1,11 @@
-//! Chance from a seed.
+//! Seeded random numbers.
 
-/// A generator of numbers (xorshift with a multiplication at the end).
+/// An xorshift* generator.
 #[derive(Clone, Debug)]
 pub struct Random(u64);
 
 impl Random {
-    /// Numbers that follow from `seed`.
+    /// Creates a generator from a seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         // A state of 0 would stay 0.
@@ -24,13 +24,13 @@ impl Random {
         (self.next() >> 11) % bound.max(1)
     }
 
-    /// Any byte.
+    /// Returns a random byte.
     pub fn byte(&mut self) -> u8 {
         (self.next() >> 56) as u8
     }
 
-    /// One of some, of which there is at least one.
-    pub fn pick<'a, T>(&mut self, some: &'a [T]) -> &'a T {
-        &some[self.below(some.len() as u64) as usize]
+    /// Returns a random item. `items` must not be empty.
+    pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
+        &items[self.below(items.len() as u64) as usize]
     }
 }

@@ -1,4 +1,4 @@
-//! Valid files to begin with.
+//! Valid files for the fuzzer to mutate.
 
 use bytes::Bytes;
 use kvorum_proto::ids::{LogIndex, Term};
@@ -6,10 +6,10 @@ use kvorum_storage::bolt::{Sizer, Writer};
 use kvorum_storage::checkpoint::{Listed, Manifest};
 use kvorum_storage::segment::{Builder, Entry, Place, Segment, SegmentId};
 
-/// The number of the segments.
+/// The ID of every seed segment.
 pub(crate) const SEGMENT: SegmentId = SegmentId(3);
 
-/// A segment with so many changes of some keys, deletes among them.
+/// Builds a segment with `changes` puts and deletes.
 fn segment(changes: i64) -> Bytes {
     let mut builder = Builder::new(SEGMENT);
     for change in 0..changes {
@@ -73,7 +73,7 @@ pub(crate) fn manifests() -> Vec<Vec<u8>> {
 
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// A database with a bucket of so many pairs and one that fits into its entry.
+/// Builds a bolt file with a bucket of `pairs` pairs and an inline bucket.
 fn database(pairs: u64) -> Option<Vec<u8>> {
     let many = (0..pairs).map(|number| {
         let key = number.to_be_bytes().to_vec();

@@ -1,4 +1,4 @@
-//! What is read, and what has to hold for any bytes.
+//! The fuzz targets and their invariants.
 
 use std::cell::Cell;
 use std::io;
@@ -14,7 +14,7 @@ use crate::{json, network, seeds};
 /// A parser of files or network bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// A segment of the history.
+    /// A segment file.
     Segment,
     /// The manifest of a checkpoint.
     Manifest,
@@ -35,7 +35,7 @@ pub enum Target {
 }
 
 impl Target {
-    /// All of them.
+    /// Every target.
     pub const ALL: [Target; 9] = [
         Target::Segment,
         Target::Manifest,
@@ -48,18 +48,18 @@ impl Target {
         Target::Json,
     ];
 
-    /// The target of this name, in lower case.
+    /// Looks up a target by name, ignoring case.
     #[must_use]
     pub fn of_name(name: &str) -> Option<Self> {
         let is_named = |target: &Target| format!("{target:?}").eq_ignore_ascii_case(name);
         Self::ALL.into_iter().find(is_named)
     }
 
-    /// Reads the bytes as a file; whether they were one as far as opening it tells.
+    /// Parses `bytes` and returns whether they were accepted.
     ///
     /// # Panics
     ///
-    /// When a promise is broken: that is what a fuzzer looks for.
+    /// If the parser breaks an invariant.
     pub fn run(self, bytes: &[u8]) -> bool {
         match self {
             Target::Segment => segment(bytes),
@@ -74,7 +74,6 @@ impl Target {
         }
     }
 
-    /// Valid files.
     pub(crate) fn seeds(self) -> Vec<Vec<u8>> {
         match self {
             Target::Segment => seeds::segments(),
@@ -89,7 +88,7 @@ impl Target {
         }
     }
 
-    /// Makes the checksums right again that stand before everything else is looked at.
+    /// Fixes the checksums that a parser verifies first.
     pub(crate) fn seal(self, file: &mut [u8]) {
         let sealed = match self {
             Target::Segment => seal_segment(file),
@@ -97,13 +96,13 @@ impl Target {
             Target::Bolt => seal_bolt(file),
             _ => None,
         };
-        // A file that has no place for a checksum stays as it is.
+        // A file too malformed to hold a checksum is left as it is.
         let _ = sealed;
     }
 }
 
-/// What opens has its changes in order and as many as it says; each is read or named as damaged; and
-/// when none is, the scrub finds nothing either.
+/// A segment that opens has sorted changes, each readable or reported as damaged. The scrub must agree with
+/// the reads.
 fn segment(bytes: &[u8]) -> bool {
     let file = Bytes::copy_from_slice(bytes);
     let Ok(segment) = Segment::open(seeds::SEGMENT, file) else {
@@ -112,13 +111,13 @@ fn segment(bytes: &[u8]) -> bool {
     let changes: Vec<_> = segment.from(segment.first()).collect();
     let damaged = changes.iter().any(Result::is_err);
     assert!(changes.len() <= segment.changes());
-    let places: Vec<_> = changes.iter().flatten().map(|found| found.place).collect();
-    assert!(places.is_sorted(), "changes ascend");
-    for place in &places {
-        let found = segment.find(*place);
+    let positions: Vec<_> = changes.iter().flatten().map(|found| found.place).collect();
+    assert!(positions.is_sorted(), "changes must be sorted");
+    for position in &positions {
+        let found = segment.find(*position);
         assert!(
-            matches!(found, Ok(Some(found)) if found.place == *place),
-            "what was read is found"
+            matches!(found, Ok(Some(found)) if found.place == *position),
+            "lookup must find every change that iteration returns"
         );
     }
     let _ = segment.frees_bytes(segment.first().main..=segment.last().main);
@@ -134,41 +133,40 @@ fn segment(bytes: &[u8]) -> bool {
     assert_eq!(
         scrubbed.is_err(),
         damaged,
-        "the scrub finds what reads find"
+        "scrub and reads must agree on whether the segment is damaged"
     );
     true
 }
 
-/// Walks over the key table as a start does.
+/// Iterates as the server does at startup.
 fn keys(segment: &Segment) -> Result<(), Damage> {
     let mut rows = MergedKeys::new(std::slice::from_ref(segment))?;
     let mut count = 0;
     while rows.advance()?.is_some() {
         count += 1;
-        assert!(count as u64 <= segment.file_bytes(), "a walk has an end");
+        assert!(count as u64 <= segment.file_bytes(), "key table iteration must terminate");
     }
     Ok(())
 }
 
-/// What opens is written again as it was.
+/// A manifest that decodes must encode to the same bytes.
 fn manifest(bytes: &[u8]) -> bool {
     match Manifest::decode(&Bytes::copy_from_slice(bytes)) {
         Ok(manifest) => {
-            // Older versions are written as the newest.
+            // Older format versions are re-encoded in the newest one.
             let encoded = manifest.encode();
             if encoded[8..12] == bytes[8..12] {
-                assert_eq!(encoded, bytes, "what is read is all there is");
+                assert_eq!(encoded, bytes, "the manifest must round-trip");
             }
             true
         }
         Err((offset, _)) => {
-            assert!(offset <= bytes.len() as u64, "damage lies in the file");
+            assert!(offset <= bytes.len() as u64, "the error offset must be within the file");
             false
         }
     }
 }
 
-/// Bytes that count what is read of them.
 struct Watched<'a> {
     bytes: &'a [u8],
     read: Cell<u64>,
@@ -186,7 +184,7 @@ impl Source for &Watched<'_> {
     }
 }
 
-/// No page is read again and again: a walk over a bucket ends.
+/// Iterating over a bucket must not loop over the same pages.
 fn bolt(bytes: &[u8]) -> bool {
     let source = Watched {
         bytes,
@@ -200,7 +198,7 @@ fn bolt(bytes: &[u8]) -> bool {
             let mut pairs = reader.pairs(&bucket)?;
             while pairs.next()?.is_some() {}
             let read = source.read.get() - before;
-            assert!(read <= 2 * bytes.len() as u64, "no page twice");
+            assert!(read <= 2 * bytes.len() as u64, "pages must not be read repeatedly");
         }
         Ok::<(), ReadError>(())
     };
