@@ -1,4 +1,4 @@
-//! Turns the machine of automatic compaction: gives it the time, proposes what it wants, and says so.
+//! Drives the automatic compaction state machine: feeds it the time, and proposes and logs its compactions.
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/api/v3compactor/periodic.go` and `revision.go` (log lines), `server.go`
 //! (`updateLeadership`: only the leader compacts).
@@ -15,7 +15,7 @@ use tracing::{info, warn};
 use super::{Clock, Member};
 use kvorum_config::Span;
 
-/// Compacts by this retention until the member stops.
+/// Compacts according to `retention` until the member stops.
 pub async fn run(member: Member, retention: Retention) {
     let clock = Clock::start();
     let revision = |member: &Member| member.read_view().keys.current_revision();
@@ -25,15 +25,15 @@ pub async fn run(member: Member, retention: Retention) {
             return;
         };
         sleep(clock.until(deadline)).await;
-        let wanted = machine.step(clock.now(), revision(&member), member.is_leader());
-        if let Some(wanted) = wanted {
-            let went = compact(&member, retention, wanted).await;
-            machine.done(clock.now(), wanted, went, revision(&member));
+        let target = machine.step(clock.now(), revision(&member), member.is_leader());
+        if let Some(target) = target {
+            let succeeded = compact(&member, retention, target).await;
+            machine.done(clock.now(), target, succeeded, revision(&member));
         }
     }
 }
 
-/// Whether history up to `revision` is out of reach now.
+/// Returns whether the history up to `revision` is now compacted.
 async fn compact(member: &Member, retention: Retention, revision: i64) -> bool {
     let started = Instant::now();
     match retention {
@@ -52,7 +52,7 @@ async fn compact(member: &Member, retention: Retention, revision: i64) -> bool {
     let took = Span::from(started.elapsed());
     let retry = Span::from(retention.interval());
     match (retention, outcome) {
-        // Somebody else was faster.
+        // `Compacted` means that a client got there first.
         (Retention::Time(period), Ok(()) | Err(RequestError::Compacted { .. })) => info!(
             revision,
             "compact-period" = %Span::from(period),

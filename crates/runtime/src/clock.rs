@@ -1,17 +1,17 @@
-//! Time for the machines: they are told it and never ask.
+//! The time source for the state machines, which receive time as an input.
 
 use std::time::{Duration, Instant};
 
 use kvorum_proto::ids::Moment;
 
-/// Turns the operating system's monotonic time into [`Moment`]s since the start of the process.
+/// Converts monotonic time into [`Moment`]s since process start.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     origin: Instant,
 }
 
 impl Clock {
-    /// A clock that begins now.
+    /// Creates a clock with the current instant as its origin.
     #[must_use]
     pub fn start() -> Self {
         Self {
@@ -19,13 +19,13 @@ impl Clock {
         }
     }
 
-    /// The present.
+    /// Returns the current time.
     #[must_use]
     pub fn now(&self) -> Moment {
         Moment(self.origin.elapsed())
     }
 
-    /// The time from now to a moment; zero when it has passed.
+    /// Returns the time left until `moment`, or zero if it has passed.
     #[must_use]
     pub fn until(&self, moment: Moment) -> Duration {
         moment.since(self.now())

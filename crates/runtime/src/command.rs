@@ -13,90 +13,84 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::waiters::{LeaseWaiter, Proposed, ReadWaiter};
 
-/// With more commands than these in a turn, the thread leaves writing to another one and goes on; and no worker takes
-/// the thread's place.
+/// Largest batch handled inline. Above it, the core thread hands the write to the WAL thread, and workers do
+/// not drive the state machines themselves.
 pub(super) const INLINE_COMMANDS_MAX: usize = 8;
 
-/// No worker carries out more bytes of requests itself: they are one write that takes the disk hardly longer than a small
+/// Largest payload that a worker handles inline. A disk write of this size takes barely longer than a small
 /// one.
 const INLINE_BYTES_MAX: usize = 96 << 10;
 
 /// A command for the core thread.
 pub(super) enum Command {
-    /// What came in one turn of a connection, in its order.
+    /// The commands from one turn of a connection, in order.
     Many(Vec<Command>),
-    /// Carry out a request.
+    /// Propose a request.
     Propose {
-        /// Its id.
         id: RequestId,
         /// The encoded request.
         data: Bytes,
-        /// Who waits for its result.
+        /// Receives the result.
         proposed: Proposed,
     },
     /// Change the membership.
     ProposeChange {
-        /// The id of the request that waits.
         id: RequestId,
-        /// The change, with that id in it.
+        /// Carries the same `id`.
         change: raftpb::ConfChange,
-        /// Who waits for its result.
+        /// Receives the result.
         proposed: Proposed,
     },
-    /// A message of a peer.
+    /// A Raft message from a peer.
     Message {
-        /// The message.
         message: Box<raftpb::Message>,
-        /// Given back when the machines have the message.
+        /// Queue capacity, released once the state machines have the message.
         room: Option<OwnedSemaphorePermit>,
     },
-    /// News for the machines: about peers or the disk.
+    /// A peer or disk event for the state machines.
     Input(core::Input),
-    /// A peer says that this member was removed.
+    /// A peer reports that this member was removed.
     Removed,
     /// Confirm a linearizable read.
     Read(ReadWaiter),
-    /// Ask the lease deadlines.
+    /// Renew a lease or query its remaining TTL.
     Lease {
-        /// The lease.
         id: LeaseId,
-        /// Makes the question.
         ask: LeaseQuestion,
-        /// Gets the answer.
         then: LeaseWaiter,
     },
-    /// Look at the machines.
+    /// Run a callback with read access to the state machines.
     Inspect(InspectFn),
-    /// Return freed space.
+    /// Return unused space to the file system.
     Defragment(Box<dyn FnOnce() + Send>),
-    /// The disk has done a job.
+    /// A WAL job has finished.
     JobDone(Job),
-    /// The disk has done a job of the state.
+    /// A checkpoint job has finished.
     StateDone(checkpoint::Done),
     /// The disk has failed; the process must stop.
     Failed(String),
-    /// Look at the clock again.
+    /// Recompute the next deadline.
     Wake,
-    /// End the thread.
+    /// Stop the thread.
     Stop,
 }
 
-/// Looks at the machines between two of their steps.
+/// A callback that reads the state machines between two steps.
 pub(super) type InspectFn = Box<dyn FnOnce(&Core, Status) + Send>;
 
-/// Makes a question about a lease.
+/// Builds the state machine input for a lease request.
 pub(crate) type LeaseQuestion = fn(lease::Token, LeaseId) -> core::Input;
 
 impl Command {
-    /// Answers whoever waits: the member is stopping.
+    /// Fails the command's waiters because the member is stopping.
     pub(super) fn refuse(self) {
         match self {
             Self::Many(commands) => commands.into_iter().for_each(Self::refuse),
-            Self::Propose { proposed, .. } | Self::ProposeChange { proposed, .. } => {
-                proposed.waiter.refuse(RequestError::Stopped);
+            Self::Propose { proposed: pending, .. } | Self::ProposeChange { proposed: pending, .. } => {
+                pending.waiter.refuse(RequestError::Stopped);
             }
-            Self::Read(then) => then(Err(RequestError::Stopped)),
-            Self::Lease { then, .. } => then.take(Err(RequestError::Stopped)),
+            Self::Read(waiter) => waiter(Err(RequestError::Stopped)),
+            Self::Lease { then: waiter, .. } => waiter.take(Err(RequestError::Stopped)),
             Self::Inspect(_)
             | Self::Message { .. }
             | Self::Input(_)
@@ -110,7 +104,7 @@ impl Command {
         }
     }
 
-    /// Whether a worker may carry it out: it is what clients ask all the time, and not much of it.
+    /// Whether a worker may execute this itself. True for small batches of common client requests.
     pub(super) fn is_short(&self) -> bool {
         match self {
             Self::Many(commands) => {
@@ -124,7 +118,7 @@ impl Command {
         }
     }
 
-    /// What it adds to the log, about.
+    /// Approximate number of bytes that this appends to the log.
     fn bytes(&self) -> usize {
         match self {
             Self::Many(commands) => commands.iter().map(Self::bytes).sum(),

@@ -1,8 +1,8 @@
-//! The thread that turns the machines.
+//! The thread that drives the state machines.
 //!
-//! One turn: take what has come in (bounded), give proposals to the machines as one batch, let ticks and deadlines
-//! that are due pass, step the machines until nothing is left to do, and hand out what they want done. While a group
-//! is being synced the next one gathers in the log machine, so a slow disk makes larger groups, not a longer queue
+//! Each iteration takes a bounded number of commands, submits their proposals as one batch, fires due ticks
+//! and deadlines, steps the state machines until they are idle, and dispatches their outputs. While one WAL
+//! group is being synced the next accumulates, so a slow disk causes larger groups rather than a longer queue
 //! of syncs.
 
 mod cluster_log;
@@ -31,50 +31,50 @@ use super::state_disk::StateThreads;
 use super::waiters::{LeaseWaiter, NumberMap, Proposed, ReadWaiter, Waiters};
 use super::{Clock, PublishedState, measure, timeouts};
 
-/// How long a member that was removed still talks to its peers.
+/// How long a removed member keeps talking to its peers.
 /// Source: etcd v3.7.1 `server/etcdserver/server.go`, `applyEntryNormal` and `stopWithDelay`.
 const REMOVED_STOP_DELAY: Duration = Duration::from_secs(1);
 
-/// While writes to the log usually take longer than this, only the core thread drives the machines.
+/// While the average WAL write takes longer than this, only the core thread drives the state machines.
 pub(super) const WRITE_MAX: Duration = Duration::from_millis(4);
 
-/// Commands taken in one turn.
+/// Maximum number of commands per iteration.
 const BATCH_COMMANDS_MAX: usize = 4096;
 
-/// Pause between two looks at the files of the state, for the metrics.
+/// How often the segment and checkpoint metrics are refreshed.
 const FILES_MEASURE_PAUSE: Duration = Duration::from_secs(1);
 
-/// Times that the thread keeps, and how much it does at a time.
+/// Intervals, timeouts and batch sizes of the core thread.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
-    /// One tick (`--heartbeat-interval`).
+    /// The Raft tick interval (`--heartbeat-interval`).
     pub tick: Duration,
-    /// How long a request may take: 5 s and two election timeouts.
+    /// The request timeout: 5 s plus two election timeouts.
     pub request_timeout: Duration,
     /// `--election-timeout`.
     pub election_timeout: Duration,
-    /// Pause between two steps of a compaction (`--compaction-sleep-interval`).
+    /// Pause between compaction steps (`--compaction-sleep-interval`).
     pub compaction_pause: Duration,
-    /// Records that one step of a compaction visits (`--compaction-batch-limit`).
+    /// Records visited per compaction step (`--compaction-batch-limit`).
     pub compaction_step_records: usize,
-    /// When checkpoints are made.
+    /// Decides when to write a checkpoint.
     pub checkpoint: checkpoint::Policy,
-    /// Applies that take longer are logged (`--warning-apply-duration`); zero: all are.
+    /// Slower applies are logged (`--warning-apply-duration`). Zero logs all of them.
     pub warning_apply_duration: Duration,
 }
 
-/// Why the thread has ended.
+/// Why the core thread stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StopReason {
-    /// It was asked to.
+    /// A shutdown was requested.
     Asked,
-    /// An invariant broke or the disk failed.
+    /// An invariant was violated or the disk failed.
     Broken(String),
     /// This member was removed from the cluster.
     Removed,
 }
 
-/// The machines with everything that waits for them.
+/// The state machines and the requests waiting on them.
 pub(super) struct CoreThread {
     core: Core,
     published: Arc<PublishedState>,
@@ -86,53 +86,48 @@ pub(super) struct CoreThread {
     state: StateThreads,
     proposals: Vec<Proposal>,
     waiters: Waiters<RequestId, Proposed>,
-    /// When the last state of a leader came in.
     snapshot_came: Moment,
     reads: Waiters<ReadToken, ReadWaiter>,
     leases: NumberMap<lease::Token, LeaseWaiter>,
     next_token: u64,
     next_tick: Moment,
-    /// The steps of a compaction.
     compaction: Slices,
     leader: MemberId,
-    /// When it was elected, as this member learned.
+    /// When this member learned of the latest leader.
     elected: Option<Instant>,
     heartbeats: Heartbeats,
-    /// What the metrics were last told of the cluster.
+    /// The cluster state last exported to the metrics.
     measured: Option<Arc<ClusterState>>,
-    /// Nobody hears from this member, so that nobody misses it while it waits for its disk.
+    /// No peer depends on this member's messages, so it may block on its disk.
     alone: bool,
-    /// Commands taken in this turn.
     taken: usize,
-    /// Whether a group of the log was written on this thread in this turn.
+    /// Whether this iteration has already written a WAL group on this thread.
     wrote_here: bool,
-    /// When the core thread wakes by itself.
+    /// The core thread's next scheduled wakeup.
     sleeps_until: Moment,
     times: measure::Times,
     baseline: Option<measure::Baseline>,
-    /// When the last checkpoint became durable; at first the start.
+    /// When the last checkpoint became durable; initially the start time.
     checkpoint_at: Moment,
-    /// The files are not counted before this.
     next_files_measure: Moment,
-    /// When the compaction that is going on had its first step.
+    /// When the running compaction took its first step.
     compacting_since: Option<Instant>,
     stop: Option<StopReason>,
-    /// When a member that was removed ends.
     removed_at: Option<Moment>,
     roster_changed: bool,
-    /// Peers that lost a message in this turn.
+    /// Peers for which a message was dropped in this iteration.
     unreachable: BTreeSet<MemberId>,
 }
 
 impl CoreThread {
-    /// Around machines that are restored or bootstrapped.
+    /// Wraps restored or freshly bootstrapped state machines.
     pub(super) fn new(
         mut core: Core,
         (published, queue): (Arc<PublishedState>, Arc<CommandQueue>),
         links: Links,
         clock: Clock,
         settings: Settings,
-        (disks, state): (DiskThreads, StateThreads),
+        (wal_threads, checkpoint_threads): (DiskThreads, StateThreads),
     ) -> Self {
         let compaction = Slices::new(settings.compaction_step_records, settings.compaction_pause);
         core.set_compact_step(compaction.records());
@@ -144,8 +139,8 @@ impl CoreThread {
             links,
             clock,
             settings,
-            disks,
-            state,
+            disks: wal_threads,
+            state: checkpoint_threads,
             proposals: Vec::new(),
             waiters: Waiters::default(),
             snapshot_came: Moment::default(),
@@ -174,13 +169,14 @@ impl CoreThread {
         }
     }
 
-    /// The first turn; then what [`rest`](Self::rest) says.
+    /// Runs the first iteration and returns how long to sleep, or `None` to stop.
     pub(super) fn begin(&mut self) -> Option<Duration> {
         self.turn();
         self.rest()
     }
 
-    /// A turn of the core thread: takes a command and those behind it in the queue. Returns how many it took.
+    /// Runs one iteration on `first` and the commands queued after it. Returns the number of commands
+    /// dequeued.
     pub(super) fn turn_for_queue(
         &mut self,
         first: Option<Command>,
@@ -202,7 +198,7 @@ impl CoreThread {
         received
     }
 
-    /// Whether somebody else than the core thread may turn the machines: nothing may take long.
+    /// Whether a worker may drive the state machines, which requires that no step can take long.
     pub(super) fn may_be_turned_by_workers(&self) -> bool {
         self.alone
             && self.stop.is_none()
@@ -210,7 +206,7 @@ impl CoreThread {
             && self.disks.load().latency().present() <= WRITE_MAX
     }
 
-    /// A turn of a worker with a short command. Returns whether the core thread, which sleeps, has to be told.
+    /// Runs one iteration on a worker thread. Returns whether the core thread must be woken.
     pub(super) fn turn_for_worker(&mut self, command: Command) -> bool {
         self.taken = 0;
         let now = self.clock.now();
@@ -219,16 +215,15 @@ impl CoreThread {
         self.stop.is_some() || self.next_end() < self.sleeps_until
     }
 
-    /// How long the core thread may sleep unless something comes in; `None` at the end.
+    /// Returns how long the core thread may sleep if no command arrives, or `None` if it must stop.
     pub(crate) fn rest(&mut self) -> Option<Duration> {
         self.sleeps_until = self.next_end();
         let sleep = self.clock.until(self.sleeps_until);
         self.stop.is_none().then_some(sleep)
     }
 
-    /// Until when nothing needs to be done unless something comes in.
     fn next_end(&self) -> Moment {
-        // Without ticks it looks after the metrics, which tell of times that pass.
+        // Even without ticks, wake up to refresh time-based metrics such as the checkpoint age.
         let mut next = match self.core.needs_ticks() {
             true => self.next_tick,
             false => self.next_files_measure,
@@ -238,15 +233,15 @@ impl CoreThread {
             .apply()
             .compaction_pending()
             .then_some(self.compaction.next());
-        let ends = [
+        let deadlines = [
             self.core.foreground_deadline(),
             compaction,
             self.waiters.next_end(),
             self.reads.next_end(),
             self.removed_at,
         ];
-        for end in ends.into_iter().flatten() {
-            next = next.min(end);
+        for deadline in deadlines.into_iter().flatten() {
+            next = next.min(deadline);
         }
         next
     }
@@ -260,21 +255,21 @@ impl CoreThread {
                 }
                 self.queue.spare_lists().put_back(commands);
             }
-            Command::Propose { id, data, proposed } => {
+            Command::Propose { id, data, proposed: pending } => {
                 self.waiters
-                    .add(id, proposed, now + self.settings.request_timeout);
+                    .add(id, pending, now + self.settings.request_timeout);
                 self.proposals.push(Proposal { id, data });
             }
             Command::ProposeChange {
                 id,
                 change,
-                proposed,
+                proposed: pending,
             } => {
-                let end = now + self.settings.request_timeout;
-                self.waiters.add(id, proposed, end);
+                let deadline = now + self.settings.request_timeout;
+                self.waiters.add(id, pending, deadline);
                 self.core.input(core::Input::ProposeConfChange(change));
             }
-            Command::Message { message, room } => {
+            Command::Message { message, room: permit } => {
                 if self.published.is_leader() {
                     self.published.latency().received(&message, Instant::now());
                 }
@@ -282,31 +277,31 @@ impl CoreThread {
                     self.published.metrics().appends_received.increment();
                 }
                 self.core.input(core::Input::Message(message));
-                drop(room);
+                drop(permit);
             }
-            Command::Input(news) => {
-                if matches!(news, core::Input::Snapshot { .. }) {
+            Command::Input(input) => {
+                if matches!(input, core::Input::Snapshot { .. }) {
                     self.snapshot_came = now;
                 }
-                self.core.input(news);
+                self.core.input(input);
             }
             Command::Removed => self.removed(),
-            Command::Read(then) => {
+            Command::Read(waiter) => {
                 let token = ReadToken(self.token());
                 self.reads
-                    .add(token, then, now + self.settings.request_timeout);
+                    .add(token, waiter, now + self.settings.request_timeout);
                 self.core.input(core::Input::Read(token));
             }
-            Command::Lease { id, ask, then } => {
+            Command::Lease { id, ask: make_input, then: waiter } => {
                 let token = lease::Token(self.token());
-                self.leases.insert(token, then);
-                self.core.input(ask(token, id));
+                self.leases.insert(token, waiter);
+                self.core.input(make_input(token, id));
             }
-            Command::Inspect(look) => look(&self.core, self.core.status()),
-            Command::Defragment(then) => {
+            Command::Inspect(inspect) => inspect(&self.core, self.core.status()),
+            Command::Defragment(waiter) => {
                 self.core.input(core::Input::Defragment);
                 self.turn();
-                then();
+                waiter();
             }
             Command::StateDone(done) => self.core.input(core::Input::StateDone(done)),
             Command::JobDone(job) => self.job_done(job),
@@ -373,7 +368,8 @@ impl CoreThread {
         }
     }
 
-    /// Version, alarms and members; a replay runs through those of the past.
+    /// Exports and logs changes to the version, alarms and membership. Skipped during replay, whose states
+    /// are outdated.
     fn measure_cluster(&mut self) {
         let cluster = self.core.apply().read_view().cluster;
         let known = self.measured.as_ref();
@@ -386,15 +382,15 @@ impl CoreThread {
         }
     }
 
-    /// Compaction gets a step when nothing else wants one, and then a pause.
+    /// Compaction has the lowest priority and pauses after each step.
     fn next_machine(&self, now: Moment) -> Option<Machine> {
         self.core
             .ready(now)
             .find(|machine| *machine != Machine::Compaction || self.compaction.next() <= now)
     }
 
-    /// Gives one tick for each interval that has passed; after a long pause of the process not all of them, so that
-    /// a member that slept does not take itself for isolated. Intervals begin when ticks begin to be needed.
+    /// Ticks missed during a long process pause are not made up, or the member would think it had been
+    /// partitioned. The first interval starts when ticks become necessary.
     fn tick(&mut self, now: Moment) {
         if !self.core.needs_ticks() {
             self.next_tick = now + self.settings.tick;
@@ -408,18 +404,18 @@ impl CoreThread {
     }
 
     fn expire(&mut self, now: Moment) {
-        for proposed in self.waiters.expired(now) {
-            let why = self.timeout(proposed.since);
-            self.leave_unanswered(proposed, why);
+        for pending in self.waiters.expired(now) {
+            let error = self.timeout(pending.since);
+            self.leave_unanswered(pending, error);
         }
-        for then in self.reads.expired(now) {
+        for waiter in self.reads.expired(now) {
             self.published.metrics().slow_read_indexes.increment();
-            then(Err(RequestError::Timeout));
+            waiter(Err(RequestError::Timeout));
         }
     }
 
-    /// Tells those who proposed something before the last state came in that nobody knows what became of it: their
-    /// answers went by with the entries that the state stands for.
+    /// Fails the proposals made before the last received snapshot. Their entries may be covered by it and
+    /// never applied locally, so their outcome is unknown.
     fn answers_lost(&mut self) {
         let lost = self
             .waiters
@@ -428,38 +424,38 @@ impl CoreThread {
             let requests = lost.len();
             warn!(
                 requests,
-                "answers were lost with the entries that a snapshot stands for"
+                "installed a snapshot while requests were pending; their outcome is unknown"
             );
         }
-        for proposed in lost {
-            self.leave_unanswered(proposed, RequestError::Timeout);
+        for pending in lost {
+            self.leave_unanswered(pending, RequestError::Timeout);
         }
     }
 
-    fn leave_unanswered(&mut self, proposed: Proposed, why: RequestError) {
+    fn leave_unanswered(&mut self, pending: Proposed, error: RequestError) {
         let Proposed {
             waiter,
             kind,
-            since,
-        } = proposed;
+            since: received_at,
+        } = pending;
         self.published.metrics().proposals_failed.increment();
         self.times
-            .requested(self.published.metrics(), kind, false, since.elapsed());
-        waiter.refuse(why);
+            .requested(self.published.metrics(), kind, false, received_at.elapsed());
+        waiter.refuse(error);
     }
 
-    /// What to say of a proposal that came at `since` and has run out of time.
-    fn timeout(&self, since: Instant) -> RequestError {
+    /// Picks the error for a timed-out proposal.
+    fn timeout(&self, received_at: Instant) -> RequestError {
         let election_timeout = self.settings.election_timeout;
         timeouts::reason(
             (&self.published, &self.links),
-            since,
+            received_at,
             self.elected,
             election_timeout,
         )
     }
 
-    /// Ends the member for good, a moment later: what is on its way to peers shall arrive.
+    /// The delay lets in-flight messages reach the peers.
     fn removed(&mut self) {
         if self.removed_at.is_none() {
             self.removed_at = Some(self.clock.now() + REMOVED_STOP_DELAY);
@@ -467,7 +463,7 @@ impl CoreThread {
     }
 
     fn end_if_removed(&mut self, now: Moment) {
-        if self.removed_at.is_some_and(|end| end <= now) && self.stop.is_none() {
+        if self.removed_at.is_some_and(|deadline| deadline <= now) && self.stop.is_none() {
             warn!(
                 error = "the member has been permanently removed from the cluster",
                 "server error"
@@ -477,7 +473,7 @@ impl CoreThread {
         }
     }
 
-    /// Lets the peers follow the roster. A replay runs through rosters of the past, which nobody needs links to.
+    /// Skipped during replay, because past memberships need no links.
     fn follow_roster(&mut self) {
         self.unreachable.clear();
         if !self.roster_changed || self.core.replay().is_some() {
@@ -489,35 +485,35 @@ impl CoreThread {
             .metrics()
             .is_learner
             .set(f64::from(u8::from(learner)));
-        let roster = &self.published.read_view().cluster.roster;
-        self.links.follow(roster);
+        let membership = &self.published.read_view().cluster.roster;
+        self.links.follow(membership);
         self.published
             .latency()
-            .retain(|id| roster.member(id).is_some());
+            .retain(|id| membership.member(id).is_some());
     }
 
     fn broken(&mut self, reason: String) {
-        error!(reason, "stopping: the member cannot go on");
+        error!(reason, "stopping the member after a fatal error");
         self.stop = Some(StopReason::Broken(reason));
     }
 
-    /// Answers everybody who waits, lets the disk finish what it has, and ends.
+    /// Fails all pending requests and waits for outstanding WAL writes.
     pub(super) fn finish(mut self, commands: &Receiver<Command>) -> StopReason {
         self.queue.close();
-        for proposed in self.waiters.drain() {
-            proposed.waiter.refuse(RequestError::Stopped);
+        for pending in self.waiters.drain() {
+            pending.waiter.refuse(RequestError::Stopped);
         }
-        for then in self.reads.drain() {
-            then(Err(RequestError::Stopped));
+        for waiter in self.reads.drain() {
+            waiter(Err(RequestError::Stopped));
         }
-        for (_, then) in self.leases.drain() {
-            then.take(Err(RequestError::Stopped));
+        for (_, waiter) in self.leases.drain() {
+            waiter.take(Err(RequestError::Stopped));
         }
         while let Ok(command) = commands.try_recv() {
             command.refuse();
         }
         self.published.watch().stop();
-        // What still waits in memory is the commit index: with it the next start knows at once what is decided.
+        // Flush the commit index, so that the next start immediately knows which entries are committed.
         self.core.input(core::Input::Flush);
         while let Some(machine) = self.next_machine(self.clock.now()) {
             self.core.step(machine, self.clock.now());

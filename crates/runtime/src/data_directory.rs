@@ -1,17 +1,17 @@
-//! The data directory: what lies in it, who may use it, in which format it is.
+//! Layout, locking and format version of the data directory.
 //!
 //! ```text
-//! <data-dir>/            0700; other modes only give a warning
+//! <data-dir>/            0700; other modes only cause a warning
 //!   member/              locked by the process that runs the member
-//!     wal/               the write-ahead log, in etcd's format; it has locks of its own
-//!     state/             our state
+//!     wal/               the write-ahead log, in etcd's format; locked separately
+//!     state/             the checkpoint
 //!       format           "kvorum-state N": the format of everything below `state`
 //! ```
 //!
-//! The directory is opened in steps, and each step is safe to repeat: [`identify`] only looks,
-//! [`DataDirectory::open`] makes and locks the directories and reads the format,
-//! [`DataDirectory::mark_format`] writes the format once the member has decided to stay. A newer
-//! format is refused by name, so that an older release never guesses at it.
+//! Opening takes three idempotent steps: [`identify`] only reads, [`DataDirectory::open`] creates and locks
+//! the directories and reads the format version, and [`DataDirectory::mark_format`] writes the version once
+//! startup is certain to use the directory. A newer format is rejected, so an older release never misreads
+//! it.
 //!
 //! Source: v3.7.1 `server/etcdmain/etcd.go` (`identifyDataDirOrDie`),
 //! `client/pkg/fileutil/fileutil.go` (`TouchDirAll`, `CheckDirPermission`, `IsDirWriteable`).
@@ -29,26 +29,24 @@ use kvorum_storage::vfs::OsVfs;
 
 use kvorum_logging::Line;
 
-/// Mode of directories that hold data.
 const DIRECTORY_MODE: u32 = 0o700;
-/// Mode of files that hold data.
 const FILE_MODE: u32 = 0o600;
-/// Pause between two tries for a lock that another process holds.
+/// Retry interval while another process holds the lock.
 const LOCK_RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// Tries between two lines about a lock that another process holds: ten seconds.
+/// One warning every ten seconds.
 const LOCK_TRIES_PER_LINE: u32 = 100;
 
-/// Why a data directory cannot be used.
+/// Reasons a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DirectoryError {
-    /// A step on the disk failed.
+    /// A file system operation failed.
     #[error("{action} {}: {source}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation.
         action: &'static str,
-        /// With which file or directory.
+        /// The affected file or directory.
         path: PathBuf,
-        /// Why it failed.
+        /// The underlying error.
         source: io::Error,
     },
     /// The directory was used by a member and by a proxy.
@@ -66,27 +64,27 @@ pub enum DirectoryError {
     NewerFormat {
         /// The format file.
         path: PathBuf,
-        /// The format it names.
+        /// The version in the file.
         found: u32,
     },
     /// The format file is damaged.
-    #[error("{} names no format: expected \"{FORMAT_WORD} N\"", path.display())]
+    #[error("{} has no valid format version: expected \"{FORMAT_WORD} N\"", path.display())]
     UnreadableFormat {
         /// The format file.
         path: PathBuf,
     },
 }
 
-/// Who used a data directory before.
+/// Whether a data directory is already in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Contents {
-    /// Nobody, or it does not exist.
+    /// The directory is missing or has no member data.
     Empty,
-    /// A member.
+    /// The directory holds a member's data.
     Member,
 }
 
-/// Looks into a data directory without changing it, and logs what it finds.
+/// Inspects a data directory without changing it, and logs the result.
 ///
 /// # Errors
 /// The directory cannot be listed, or does not belong to a member.
@@ -99,7 +97,7 @@ pub fn identify(directory: &Path) -> Result<Contents, DirectoryError> {
 }
 
 fn look_into(directory: &Path) -> Result<(Contents, Vec<Line>), DirectoryError> {
-    let shown = directory.display().to_string();
+    let path_text = directory.display().to_string();
     let mut lines = Vec::new();
     let (mut member, mut proxy) = (false, false);
     for name in list(directory)? {
@@ -109,7 +107,7 @@ fn look_into(directory: &Path) -> Result<(Contents, Vec<Line>), DirectoryError> 
             _ => lines.push(
                 Line::warn("found invalid file under data directory")
                     .field("filename", name)
-                    .field("data-dir", shown.clone()),
+                    .field("data-dir", path_text.clone()),
             ),
         }
     }
@@ -125,13 +123,13 @@ fn look_into(directory: &Path) -> Result<(Contents, Vec<Line>), DirectoryError> 
     };
     lines.push(
         Line::info(text)
-            .field("data-dir", shown)
+            .field("data-dir", path_text)
             .field("dir-type", kind),
     );
     Ok((contents, lines))
 }
 
-/// The names in a directory, sorted; none when it does not exist.
+/// Returns an empty list if the directory does not exist.
 fn list(directory: &Path) -> Result<Vec<String>, DirectoryError> {
     let failed = |source| failure("list", directory, source);
     let entries = match fs::read_dir(directory) {
@@ -153,7 +151,7 @@ fn list(directory: &Path) -> Result<Vec<String>, DirectoryError> {
     Ok(names)
 }
 
-/// A data directory that this process alone uses.
+/// A data directory owned exclusively by this process.
 ///
 /// Invariant: the member directory is locked for as long as this value lives.
 #[derive(Debug)]
@@ -164,12 +162,12 @@ pub struct DataDirectory {
 }
 
 impl DataDirectory {
-    /// Makes what is missing, locks the member directory, and reads the format of the state.
+    /// Creates missing directories, locks the member directory and reads the format version.
     ///
-    /// While another process holds the lock, the call waits, and says so in the log.
+    /// Blocks and logs warnings while another process holds the lock.
     ///
     /// # Errors
-    /// The directory cannot be made, written or locked, or its state is of an unknown format.
+    /// The directory cannot be created, written or locked, or has an unknown format.
     pub fn open(directory: &Path) -> Result<Self, DirectoryError> {
         make_writable(directory)?;
         let member = directory.join("member");
@@ -189,25 +187,25 @@ impl DataDirectory {
         &self.member
     }
 
-    /// The directory of our state; it may not exist yet.
+    /// The checkpoint directory, which may not exist yet.
     #[must_use]
     pub fn state(&self) -> PathBuf {
         self.member.join("state")
     }
 
-    /// The format of the state, at most [`FORMAT`]; `None` while there is no state.
+    /// The format version, at most [`FORMAT`], or `None` if none has been written yet.
     #[must_use]
     pub fn format(&self) -> Option<u32> {
         self.format
     }
 
-    /// Whether the directory holds the backend file of an official server.
+    /// Whether the directory holds an etcd backend file.
     #[must_use]
     pub fn has_official_backend(&self) -> bool {
         self.member.join("snap").join("db").exists()
     }
 
-    /// Converts the directory for an official server of this version. `log` is the directory of the write-ahead log.
+    /// Converts the directory for the given etcd version. `log` is the WAL directory.
     ///
     /// # Errors
     /// See [`official::give_back`].
@@ -215,28 +213,28 @@ impl DataDirectory {
         official::give_back(&OsVfs::default(), &self.member, log, version)
     }
 
-    /// Marks the state as being of [`FORMAT`]; durable on return.
+    /// Durably records [`FORMAT`] as the format version.
     ///
     /// # Errors
-    /// The mark cannot be written.
+    /// The format file cannot be written.
     pub fn mark_format(&mut self) -> Result<(), DirectoryError> {
         if self.format == Some(FORMAT) {
             return Ok(());
         }
         let state = self.state();
         make_directory(&state)?;
-        let (path, unfinished) = (state.join(FORMAT_NAME), state.join("format.tmp"));
+        let (path, temp_path) = (state.join(FORMAT_NAME), state.join("format.tmp"));
         let failed = |source| failure("write", &path, source);
         let mut file = OpenOptions::new()
             .write(true)
             .create(true)
             .truncate(true)
             .mode(FILE_MODE)
-            .open(&unfinished)
+            .open(&temp_path)
             .map_err(failed)?;
         file.write_all(format_mark().as_bytes()).map_err(failed)?;
         file.sync_all().map_err(failed)?;
-        fs::rename(&unfinished, &path).map_err(failed)?;
+        fs::rename(&temp_path, &path).map_err(failed)?;
         for directory in [&state, &self.member] {
             let synced = File::open(directory).and_then(|directory| directory.sync_all());
             synced.map_err(|source| failure("sync", directory, source))?;
@@ -246,10 +244,10 @@ impl DataDirectory {
     }
 }
 
-/// Makes a directory with its parents, or warns of its mode; then tries to write in it.
+/// Creates the directory, or warns if an existing one has the wrong mode. Then checks that it is writable.
 fn make_writable(directory: &Path) -> Result<(), DirectoryError> {
     if directory.exists() {
-        let metadata = fs::metadata(directory).map_err(|e| failure("look at", directory, e))?;
+        let metadata = fs::metadata(directory).map_err(|e| failure("stat", directory, e))?;
         let mode = metadata.permissions().mode() & 0o777;
         if mode != DIRECTORY_MODE {
             let shown = format!("d{}", mode_text(mode));
@@ -265,7 +263,7 @@ fn make_writable(directory: &Path) -> Result<(), DirectoryError> {
         make_directory(directory)?;
     }
     let probe = directory.join(".touch");
-    let failed = |source| failure("write in", directory, source);
+    let failed = |source| failure("write to", directory, source);
     OpenOptions::new()
         .write(true)
         .create(true)
@@ -301,7 +299,7 @@ fn lock_waiting(directory: &Path) -> Result<File, DirectoryError> {
             return Ok(lock);
         }
         if tries.is_multiple_of(LOCK_TRIES_PER_LINE) {
-            Line::warn("data directory is locked by another process; waiting for it to end")
+            Line::warn("data directory is locked by another process; waiting for it to exit")
                 .text("path", directory.display())
                 .write();
         }
@@ -321,7 +319,7 @@ fn try_lock(directory: &Path) -> Result<Option<File>, DirectoryError> {
     }
 }
 
-/// The format that a format file names; `None` when there is no file.
+/// Returns `None` if the format file does not exist.
 fn read_format(path: &Path) -> Result<Option<u32>, DirectoryError> {
     let text = match fs::read_to_string(path) {
         Ok(text) => text,
@@ -365,23 +363,23 @@ mod tests {
 
     #[test]
     fn a_new_directory_is_private_and_empty() {
-        let scratch = TempDir::new().expect("a temporary folder");
+        let scratch = TempDir::new().expect("create temp directory");
         let path = scratch.path().join("a/b");
-        let (contents, _) = look_into(&path).expect("a missing directory");
+        let (contents, _) = look_into(&path).expect("inspect missing directory");
         assert_eq!(contents, Contents::Empty);
-        let directory = DataDirectory::open(&path).expect("a data directory");
+        let directory = DataDirectory::open(&path).expect("open data directory");
         assert_eq!(directory.format(), None);
-        let mode = fs::metadata(&path).expect("it exists").permissions().mode() & 0o777;
+        let mode = fs::metadata(&path).expect("stat directory").permissions().mode() & 0o777;
         assert_eq!(mode, 0o700);
-        let (contents, _) = look_into(&path).expect("a member's directory");
+        let (contents, _) = look_into(&path).expect("inspect member directory");
         assert_eq!(contents, Contents::Member);
     }
 
     #[test]
     fn strange_names_are_warned_of() {
-        let scratch = TempDir::new().expect("a temporary folder");
-        fs::write(scratch.path().join("notes.txt"), "").expect("a file");
-        let (_, lines) = look_into(scratch.path()).expect("a directory");
+        let scratch = TempDir::new().expect("create temp directory");
+        fs::write(scratch.path().join("notes.txt"), "").expect("write file");
+        let (_, lines) = look_into(scratch.path()).expect("inspect directory");
         assert_eq!(
             lines[0].message(),
             "found invalid file under data directory"
@@ -391,13 +389,13 @@ mod tests {
 
     #[test]
     fn a_directory_of_a_proxy_is_refused() {
-        let scratch = TempDir::new().expect("a temporary folder");
-        fs::create_dir(scratch.path().join("proxy")).expect("a directory");
+        let scratch = TempDir::new().expect("create temp directory");
+        fs::create_dir(scratch.path().join("proxy")).expect("create directory");
         assert!(matches!(
             look_into(scratch.path()),
             Err(DirectoryError::Proxy)
         ));
-        fs::create_dir(scratch.path().join("member")).expect("a directory");
+        fs::create_dir(scratch.path().join("member")).expect("create directory");
         assert!(matches!(
             look_into(scratch.path()),
             Err(DirectoryError::Ambiguous)
@@ -406,28 +404,28 @@ mod tests {
 
     #[test]
     fn one_handle_at_a_time_holds_the_lock() {
-        let scratch = TempDir::new().expect("a temporary folder");
-        let directory = DataDirectory::open(scratch.path()).expect("a data directory");
+        let scratch = TempDir::new().expect("create temp directory");
+        let directory = DataDirectory::open(scratch.path()).expect("open data directory");
         let member = directory.member().to_owned();
-        assert!(try_lock(&member).expect("a look at the lock").is_none());
+        assert!(try_lock(&member).expect("try lock").is_none());
         drop(directory);
-        assert!(try_lock(&member).expect("a look at the lock").is_some());
+        assert!(try_lock(&member).expect("try lock").is_some());
     }
 
     #[test]
     fn a_newer_format_is_refused_by_its_number() {
-        let scratch = TempDir::new().expect("a temporary folder");
-        let mut directory = DataDirectory::open(scratch.path()).expect("a data directory");
-        directory.mark_format().expect("a mark");
+        let scratch = TempDir::new().expect("create temp directory");
+        let mut directory = DataDirectory::open(scratch.path()).expect("open data directory");
+        directory.mark_format().expect("write format file");
         assert_eq!(directory.format(), Some(FORMAT));
-        let mark = directory.state().join("format");
+        let format_file = directory.state().join("format");
         drop(directory);
-        let again = DataDirectory::open(scratch.path()).expect("the same directory");
-        assert_eq!(again.format(), Some(FORMAT));
-        drop(again);
-        fs::write(&mark, "kvorum-state 2\n").expect("a newer mark");
+        let reopened = DataDirectory::open(scratch.path()).expect("reopen data directory");
+        assert_eq!(reopened.format(), Some(FORMAT));
+        drop(reopened);
+        fs::write(&format_file, "kvorum-state 2\n").expect("write format file");
         let error = DataDirectory::open(scratch.path())
-            .expect_err("a newer format")
+            .expect_err("newer format must be rejected")
             .to_string();
         assert!(
             error.contains("says format 2, and this release reads formats up to 1"),
@@ -440,8 +438,8 @@ mod tests {
             "other 1\n",
             "kvorum-state 1",
         ] {
-            fs::write(&mark, damaged).expect("a damaged mark");
-            let error = DataDirectory::open(scratch.path()).expect_err("a damaged mark");
+            fs::write(&format_file, damaged).expect("write format file");
+            let error = DataDirectory::open(scratch.path()).expect_err("malformed file must be rejected");
             assert!(
                 matches!(error, DirectoryError::UnreadableFormat { .. }),
                 "{damaged:?}"
@@ -451,23 +449,23 @@ mod tests {
 
     #[test]
     fn every_flipped_bit_of_the_mark_is_refused_with_its_file() {
-        let scratch = TempDir::new().expect("a temporary folder");
-        let mut directory = DataDirectory::open(scratch.path()).expect("a data directory");
-        directory.mark_format().expect("a mark");
-        let mark = directory.state().join("format");
+        let scratch = TempDir::new().expect("create temp directory");
+        let mut directory = DataDirectory::open(scratch.path()).expect("open data directory");
+        directory.mark_format().expect("write format file");
+        let format_file = directory.state().join("format");
         drop(directory);
-        let sound = fs::read(&mark).expect("the mark");
-        for at in 0..sound.len() * 8 {
-            let mut damaged = sound.clone();
-            damaged[at / 8] ^= 1 << (at % 8);
-            fs::write(&mark, &damaged).expect("a damaged mark");
+        let original = fs::read(&format_file).expect("read format file");
+        for bit in 0..original.len() * 8 {
+            let mut damaged = original.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            fs::write(&format_file, &damaged).expect("write format file");
             let opened = DataDirectory::open(scratch.path());
             let Err(error) = opened else {
-                panic!("{:?} is taken", String::from_utf8_lossy(&damaged));
+                panic!("damaged format file {:?} was accepted", String::from_utf8_lossy(&damaged));
             };
             let error = error.to_string();
-            assert!(error.contains(&mark.display().to_string()), "{error}");
-            assert_eq!(fs::read(&mark).expect("the mark"), damaged);
+            assert!(error.contains(&format_file.display().to_string()), "{error}");
+            assert_eq!(fs::read(&format_file).expect("read format file"), damaged);
         }
     }
 

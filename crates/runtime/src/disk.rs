@@ -1,11 +1,11 @@
-//! The two threads that carry out the log's jobs.
+//! The two threads that run WAL jobs.
 //!
-//! One runs what somebody waits for (a group write and its sync, the change to the next file), the other what may be
-//! slow (zeros ahead of the groups, removal of old files). A job that fails ends the process: after a failed sync
-//! nobody knows what the disk holds, so nothing is tried again.
+//! The foreground thread runs jobs that clients wait for: group writes and file rotation. The background
+//! thread runs slow ones: zero-filling ahead of the writes and removing old files. A failed job stops the
+//! process and is never retried, because the disk's contents are unknown after a failed sync.
 //!
-//! The core thread may run a job of the foreground itself ([`DiskThreads::run`]). The log has at most one such job in
-//! flight, so the lock around the executor is never waited for.
+//! The core thread may run a foreground job itself ([`DiskThreads::run`]). At most one such job is in flight,
+//! so the executor's lock is never contended.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -22,27 +22,23 @@ use super::pace::Latency;
 use kvorum_logging::with_causes;
 use kvorum_metrics::Metrics;
 
-/// Runs a job of the foreground.
 type Foreground = Arc<Mutex<dyn FnMut(&Job) -> Result<(), WalError> + Send>>;
 
-/// Whether the log has work for the disk that somebody waits for, and how long such work takes. Clones tell of the
-/// same log.
+/// Activity and latency of foreground WAL jobs. Clones share their counters.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Load {
     waiting: Arc<AtomicUsize>,
-    /// Jobs that are done.
     done: Arc<AtomicUsize>,
     latency: Latency,
 }
 
 impl Load {
-    /// Whether such a job is waiting or being done, or was done since `seen` was last given here.
-    pub(super) fn is_busy(&self, seen: &mut usize) -> bool {
+    /// Whether a job is pending, or has completed since the previous call with the same `last_completed`.
+    pub(super) fn is_busy(&self, last_completed: &mut usize) -> bool {
         let done = self.done.load(Ordering::Relaxed);
-        self.waiting.load(Ordering::Relaxed) > 0 || done != std::mem::replace(seen, done)
+        self.waiting.load(Ordering::Relaxed) > 0 || done != std::mem::replace(last_completed, done)
     }
 
-    /// What a group write takes.
     pub(super) fn latency(&self) -> &Latency {
         &self.latency
     }
@@ -58,7 +54,7 @@ pub(super) struct DiskThreads {
 }
 
 impl DiskThreads {
-    /// Starts both threads. What they finish arrives as [`Command::JobDone`]; a failure as
+    /// Starts both threads. They report completions as [`Command::JobDone`] and errors as
     /// [`Command::Failed`].
     pub(super) fn start<V: Vfs>(
         executor: Executor<V>,
@@ -103,7 +99,7 @@ impl DiskThreads {
         })
     }
 
-    /// Hands a job over. A thread that is gone has reported its failure already.
+    /// Queues a job. Send errors are ignored: a thread that has exited has already reported its failure.
     pub(super) fn submit(&self, job: Job) {
         let lane = match job.lane() {
             Lane::Foreground => {
@@ -115,20 +111,19 @@ impl DiskThreads {
         let _ = lane.send(job);
     }
 
-    /// Tells how busy the disk is with the log.
     pub(super) fn load(&self) -> &Load {
         &self.load
     }
 
-    /// Does a job of the foreground here and now.
+    /// Runs a foreground job on the calling thread.
     ///
     /// # Errors
-    /// When the disk refuses; the process must stop.
+    /// On an I/O error, after which the process must stop.
     pub(super) fn run(&self, job: &Job) -> Result<(), WalError> {
         run(&self.executor, job)
     }
 
-    /// Lets the threads finish what they have and end.
+    /// Waits for the threads to finish their queued jobs and exit.
     pub(super) fn join(self) {
         drop((self.foreground, self.background));
         for thread in self.threads {
@@ -140,7 +135,7 @@ impl DiskThreads {
 fn spawn(
     name: &str,
     jobs: Receiver<Job>,
-    done: Arc<CommandQueue>,
+    completions: Arc<CommandQueue>,
     mut run: impl FnMut(&Job) -> Result<(), WalError> + Send + 'static,
 ) -> std::io::Result<JoinHandle<()>> {
     std::thread::Builder::new()
@@ -152,7 +147,7 @@ fn spawn(
                     Err(error) => Command::Failed(with_causes(&error)),
                 };
                 let failed = matches!(command, Command::Failed(_));
-                done.send(command);
+                completions.send(command);
                 if failed {
                     return;
                 }
@@ -166,7 +161,6 @@ fn run(executor: &Foreground, job: &Job) -> Result<(), WalError> {
     run(job)
 }
 
-/// Writes a group and tells the metrics how long its durability took.
 fn run_timed<V: Vfs>(
     executor: &mut Executor<V>,
     job: &Job,
@@ -182,7 +176,7 @@ fn run_timed<V: Vfs>(
         metrics.wal_fsync.observe_duration(took);
         latency.observe(took);
         metrics.wal_write_bytes.add(bytes as f64);
-        // Write and sync are one call; there is no part before the sync.
+        // Write and sync are a single call, so all of the time counts as sync time.
         metrics.wal_write.observe_duration(Duration::ZERO);
     }
     Ok(())

@@ -1,5 +1,5 @@
-//! Watches the free space on the disks of a member: tells [`DiskSpace`] what is free, does what it decides, and says in the
-//! log what an operator has to do.
+//! Monitors free disk space: feeds measurements to [`DiskSpace`], executes its decisions, and logs advice for
+//! the operator.
 
 mod cleaning;
 mod recovery;
@@ -20,26 +20,24 @@ use super::Member;
 use cleaning::Cleaner;
 use recovery::Recoverer;
 
-/// Pause after a disk could not tell.
+/// Delay after a failed measurement.
 const UNKNOWN_PAUSE: Duration = Duration::from_secs(5);
-/// While a disk is short, the log says so again after this time.
+/// How often the low disk space warning is repeated.
 const REMINDER_PAUSE: Duration = Duration::from_secs(60);
 
-/// The disks of a member.
+/// Tracks free space on a member's disks.
 #[derive(Debug)]
 pub struct DiskWatch {
     reserve: Reserve<OsVfs>,
     state: PathBuf,
-    /// Where the log is; it may have a disk of its own, which has no reserve.
+    /// The WAL may be on a separate disk, which has no reserve.
     log: PathBuf,
     space: DiskSpace,
-    /// The last run gave up its reserve: its disk was short.
+    /// Whether the previous run released its reserve because space was low.
     was_short: bool,
-    /// What the look before found free.
     free_bytes_before: u64,
 }
 
-/// The free space that a look has found.
 #[derive(Clone, Debug)]
 struct Found {
     /// The disk with less free space.
@@ -50,16 +48,16 @@ struct Found {
 }
 
 impl DiskWatch {
-    /// Before the start. A member whose disk has filled up needs its reserve to start at all; nothing else is
-    /// changed.
+    /// Creates the monitor before startup. If the disk is full, releases the reserve so that the member can
+    /// start.
     ///
     /// # Errors
     ///
-    /// When the disk cannot tell, or the reserve cannot be given back.
+    /// If free space cannot be read, or the reserve cannot be released.
     pub fn open(state: &Path, log: &Path) -> io::Result<Self> {
         let reserve = Reserve::new(OsVfs::default(), state);
         let is_held = reserve.is_held()?;
-        let mut watch = Self {
+        let mut monitor = Self {
             reserve,
             state: state.to_owned(),
             log: log.to_owned(),
@@ -68,13 +66,13 @@ impl DiskWatch {
             free_bytes_before: 0,
         };
         if is_held {
-            let found = watch.measure(0)?;
-            if !found.free.covers(found.needs.free) {
-                watch.look(0)?;
-                watch.was_short = true;
+            let sample = monitor.measure(0)?;
+            if !sample.free.covers(sample.needs.free) {
+                monitor.look(0)?;
+                monitor.was_short = true;
             }
         }
-        Ok(watch)
+        Ok(monitor)
     }
 
     fn measure(&self, stored_bytes: u64) -> io::Result<Found> {
@@ -94,7 +92,7 @@ impl DiskWatch {
             Ok((free, total))
         };
         let state = disk(&self.state)?;
-        // Before its first start a member has no log.
+        // The WAL directory does not exist before the first start.
         let log = disk(&self.log).unwrap_or(state);
         let total = state.1.least(log.1);
         let needs = Needs::new(total, stored_bytes);
@@ -108,11 +106,11 @@ impl DiskWatch {
     }
 
     fn look(&mut self, stored_bytes: u64) -> io::Result<Found> {
-        let mut found = self.measure(stored_bytes)?;
-        match self.space.look(found.free, found.needs) {
+        let mut sample = self.measure(stored_bytes)?;
+        match self.space.look(sample.free, sample.needs) {
             Some(Step::Release) => {
                 self.reserve.release()?;
-                found = self.measure(stored_bytes)?;
+                sample = self.measure(stored_bytes)?;
             }
             Some(Step::Reserve(bytes)) => {
                 let taken = self.reserve.take(bytes)?;
@@ -120,74 +118,74 @@ impl DiskWatch {
             }
             None => {}
         }
-        found.is_cleaning_due = self.space.is_cleaning_due(found.free, found.needs);
-        Ok(found)
+        sample.is_cleaning_due = self.space.is_cleaning_due(sample.free, sample.needs);
+        Ok(sample)
     }
 
-    fn pause(&mut self, found: &Found) -> Duration {
-        let free_bytes = found.free.bytes;
+    fn pause(&mut self, sample: &Found) -> Duration {
+        let free_bytes = sample.free.bytes;
         let before = std::mem::replace(&mut self.free_bytes_before, free_bytes);
         match self.space.is_short() {
             true => LOOK_PAUSE_MIN,
-            false => found.needs.pause(free_bytes, free_bytes < before),
+            false => sample.needs.pause(free_bytes, free_bytes < before),
         }
     }
 }
 
-/// Starts a thread that looks again and again until the member stops. It has one of its own because connections can keep
-/// all threads of the runtime busy, and a disk may be full within a second.
-pub async fn watch(member: Member, watch: DiskWatch) {
+/// Polls free space until the member stops. Uses a dedicated thread, because connections can saturate the
+/// runtime's workers and a disk can fill up within a second.
+pub async fn watch(member: Member, monitor: DiskWatch) {
     let runtime = Handle::current();
-    let look = move || {
+    let poll = move || {
         let _runtime = runtime.enter();
-        look_until_the_end(&member, watch);
+        look_until_the_end(&member, monitor);
     };
     let thread = thread::Builder::new().name("disk-space".to_owned());
-    if let Err(error) = thread.spawn(look) {
-        warn!(%error, "cannot watch the free disk space: there is no thread for it");
+    if let Err(error) = thread.spawn(poll) {
+        warn!(%error, "cannot start the thread that monitors free disk space");
     }
 }
 
-fn look_until_the_end(member: &Member, mut watch: DiskWatch) {
-    let mut recoverer = Recoverer::new(watch.was_short);
+fn look_until_the_end(member: &Member, mut monitor: DiskWatch) {
+    let mut recovery = Recoverer::new(monitor.was_short);
     let mut cleaner = Cleaner::default();
-    let mut reports = Reports::default();
+    let mut reporter = Reports::default();
     while !member.is_stopping() {
         let stored_bytes = member.look(|view| view.keys.sizes().total_bytes);
-        let pause = match watch.look(stored_bytes) {
-            Ok(found) => {
-                tell_machines(member, &watch.space, &found, &mut reports);
-                reports.log(&watch, &found);
-                watch.pause(&found)
+        let pause = match monitor.look(stored_bytes) {
+            Ok(sample) => {
+                tell_machines(member, &monitor.space, &sample, &mut reporter);
+                reporter.log(&monitor, &sample);
+                monitor.pause(&sample)
             }
             Err(error) => {
-                let path = watch.state.display();
-                warn!(%path, %error, "cannot read how much disk space is free");
+                let path = monitor.state.display();
+                warn!(%path, %error, "cannot read free disk space");
                 UNKNOWN_PAUSE
             }
         };
-        if watch.space.is_tight() {
+        if monitor.space.is_tight() {
             cleaner.clean(member);
         }
-        recoverer.look(member, watch.space.is_short());
+        recovery.look(member, monitor.space.is_short());
         thread::sleep(pause);
     }
 }
 
-fn tell_machines(member: &Member, space: &DiskSpace, found: &Found, reports: &mut Reports) {
+fn tell_machines(member: &Member, space: &DiskSpace, sample: &Found, reporter: &mut Reports) {
     let metrics = member.metrics();
-    metrics.disk_free.set(found.free.bytes as f64);
+    metrics.disk_free.set(sample.free.bytes as f64);
     metrics.disk_reserve.set(space.reserve_bytes() as f64);
     member.set_disk_short(space.is_short());
     let is_tight = space.is_tight();
-    let has_changed = is_tight != reports.is_tight || space.is_short() != reports.is_short;
-    if has_changed || found.is_cleaning_due {
+    let has_changed = is_tight != reporter.is_tight || space.is_short() != reporter.is_short;
+    if has_changed || sample.is_cleaning_due {
         member.tell_machines(core::Input::DiskShort(is_tight));
     }
-    reports.is_tight = is_tight;
+    reporter.is_tight = is_tight;
 }
 
-/// What the log has been told.
+/// Remembers the last reported status, to rate-limit warnings.
 #[derive(Debug, Default)]
 struct Reports {
     is_tight: bool,
@@ -196,32 +194,32 @@ struct Reports {
 }
 
 impl Reports {
-    fn log(&mut self, watch: &DiskWatch, found: &Found) {
-        let was_short = std::mem::replace(&mut self.is_short, watch.space.is_short());
+    fn log(&mut self, monitor: &DiskWatch, sample: &Found) {
+        let was_low = std::mem::replace(&mut self.is_short, monitor.space.is_short());
         if !self.is_short {
-            if was_short {
-                let free_mb = found.free.bytes / 1_000_000;
-                info!(path = %found.path.display(), free_mb, "the disk has enough free space again");
+            if was_low {
+                let free_mb = sample.free.bytes / 1_000_000;
+                info!(path = %sample.path.display(), free_mb, "the disk has enough free space again");
             }
             return;
         }
         if self
             .last
             .is_some_and(|last| last.elapsed() < REMINDER_PAUSE)
-            && was_short
+            && was_low
         {
             return;
         }
         self.last = Some(Instant::now());
-        let path = found.path.display();
-        let (free, ample) = (found.free, found.needs.ample());
+        let path = sample.path.display();
+        let (free, ample) = (sample.free, sample.needs.ample());
         if free.bytes < ample.bytes {
             let free_mb = free.bytes / 1_000_000;
             let missing_mb = (ample.bytes - free.bytes).div_ceil(1_000_000);
             warn!(
                 %path, free_mb, missing_mb,
-                "the disk is almost full: {free_mb} MB are free at {path}, {missing_mb} MB are missing. Until then all members \
-                 refuse writes with \"database space exceeded\", whatever the quota. Remove other files, enlarge the disk, or \
+                "the disk is almost full: {free_mb} MB are free at {path}, {missing_mb} MB more are needed. All members \
+                 refuse writes with \"database space exceeded\", regardless of the quota. Remove other files, enlarge the disk, or \
                  delete keys and compact"
             );
         }
@@ -229,9 +227,9 @@ impl Reports {
             let (free_inodes, missing_inodes) = (free.files, ample.files - free.files);
             warn!(
                 %path, free_inodes, missing_inodes,
-                "the disk is almost out of inodes: {free_inodes} are free at {path}, {missing_inodes} are missing. Until then \
-                 all members refuse writes with \"database space exceeded\", whatever the quota. Remove files that nobody \
-                 needs from this disk"
+                "the disk is almost out of inodes: {free_inodes} are free at {path}, {missing_inodes} more are needed. \
+                 All members refuse writes with \"database space exceeded\", regardless of the quota. Remove unneeded \
+                 files from this disk"
             );
         }
     }

@@ -6,7 +6,6 @@ use std::time::Instant;
 use kvorum_proto::ids::{MemberId, Term};
 use kvorum_proto::raftpb::{Message, MessageType};
 
-/// Leader changes that are remembered.
 const LEADER_CHANGES_MAX: usize = 64;
 
 /// A member became leader.
@@ -23,7 +22,7 @@ pub struct LeaderChange {
 /// Recent elections, for diagnosis.
 #[derive(Clone, Debug)]
 pub struct Elections {
-    /// Since when this member has had its current leader, or none.
+    /// When this member last gained, changed or lost its leader.
     pub since: Instant,
     /// Oldest first. The first leader after a start is not a change.
     pub changes: VecDeque<LeaderChange>,

@@ -1,7 +1,7 @@
-//! Requests as they stand in the log.
+//! Encodes requests as Raft log entries.
 //!
-//! An entry is an `InternalRaftRequest`: one request and a header with its id and user. A request of a client is such a field
-//! already, but for its key and length, so its bytes are taken as they came and not encoded again.
+//! An entry is an `InternalRaftRequest`: one request plus a header with its id and user. A client's request
+//! only needs a tag and a length to become a field of it, so its bytes are copied rather than re-encoded.
 
 use bytes::Bytes;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
@@ -19,14 +19,13 @@ mod field {
     pub(super) const HEADER: u32 = 100;
 }
 
-/// Bytes of the keys of a request (one) and of the header (two).
+/// One byte for the request's field tag and two for the header's.
 const KEYS_BYTES: usize = 3;
 
-/// A request that is to stand in the log.
 pub(super) enum Asked<'a> {
-    /// Made by the server.
+    /// Built by the server, so it still has to be encoded.
     Made(Payload),
-    /// Sent by a client as these bytes.
+    /// A client's request together with its original bytes.
     Sent(&'a Payload, &'a Bytes),
 }
 
@@ -38,7 +37,6 @@ impl Asked<'_> {
         }
     }
 
-    /// Its entry.
     pub(super) fn entry(self, header: RequestHeader) -> Bytes {
         let payload = match self {
             Self::Made(payload) => payload,
@@ -56,7 +54,7 @@ impl Asked<'_> {
     }
 }
 
-/// The field that holds a request, of those whose bytes are taken as they are.
+/// Returns the field number for request types whose bytes are copied verbatim.
 fn field_of(payload: &Payload) -> Option<u32> {
     match payload {
         Payload::Put(_) => Some(field::PUT),
@@ -76,7 +74,7 @@ fn splice(header: &RequestHeader, field: u32, message: &[u8]) -> Bytes {
         encode_varint(message.len() as u64, entry);
         entry.extend_from_slice(message);
         encode_key(field::HEADER, WireType::LengthDelimited, entry);
-        // It grows as needed, so there is always room.
+        // Cannot fail: the buffer grows as needed.
         let _ = header.encode_length_delimited(entry);
     })
 }
@@ -114,7 +112,7 @@ mod tests {
             assert_eq!(
                 spliced.len(),
                 spliced.to_vec().capacity(),
-                "room is reckoned exactly"
+                "capacity should equal length"
             );
         }
     }

@@ -1,20 +1,20 @@
-//! The one table that gives an error of the core its gRPC code and its official text.
+//! Maps request errors to etcd's gRPC codes and messages.
 //!
-//! Client libraries recognise errors by the text, so it is kept byte for byte.
+//! Client libraries recognize errors by their message, so it must match byte for byte.
 //! Source: v3.7.1 `api/v3rpc/rpctypes/error.go`, `server/etcdserver/api/v3rpc/util.go`.
 
 use kvorum_member::apply::RequestError;
 
 use kvorum_transport::{Code, Status};
 
-/// The status that an official server sends for this error.
+/// Returns the gRPC status that etcd sends for this error.
 #[must_use]
 pub fn status(error: RequestError) -> Status {
     let (code, text) = row(error);
     Status::new(code, text)
 }
 
-/// The text alone, for places that carry it inside a message.
+/// Returns only the message, for embedding in a response.
 #[must_use]
 pub fn text(error: RequestError) -> &'static str {
     row(error).1
@@ -53,7 +53,7 @@ fn row(error: RequestError) -> (Code, &'static str) {
             OutOfRange,
             "etcdserver: mvcc: required revision is a future revision",
         ),
-        // Whoever asks, the disk no longer says what was written: the panic hook ends the process.
+        // Stored data is corrupt, which is fatal. The panic hook ends the process.
         E::Damaged(damage) => panic!("the store cannot be read: {damage}"),
         E::NoSpace => (
             ResourceExhausted,
@@ -66,7 +66,7 @@ fn row(error: RequestError) -> (Code, &'static str) {
         E::WatchCanceled => (Canceled, "etcdserver: watch canceled"),
         E::MemberExist => (FailedPrecondition, "etcdserver: member ID already exist"),
         E::PeerUrlExist => (FailedPrecondition, "etcdserver: Peer URLs already exists"),
-        // Official servers map these two to values that are no gRPC status, so they arrive as Unknown.
+        // etcd maps these two to plain Go errors, so clients see them as Unknown.
         E::MemberNotEnoughStarted => (
             Unknown,
             "etcdserver: re-configuration failed due to not enough started members",

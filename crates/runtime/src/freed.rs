@@ -1,9 +1,8 @@
-//! Freed memory goes back to the system, also when nobody asks for any more.
+//! Returns freed memory to the OS even when the process is idle.
 //!
-//! The allocator keeps what was freed for a second, since it is likely to be wanted again. What has lain longer it gives
-//! back on the way, when it takes pages for something or lets go of some. Where a load ends from one moment to the next
-//! it gets no further occasion: a server that had 2,048 requests of 1 MB under way would hold 2 GB for as long as it
-//! idles.
+//! The allocator caches freed memory for a second, and purges it only as a side effect of allocating or
+//! freeing pages. If load stops abruptly, nothing triggers a purge: after 2,048 concurrent 1 MB requests, an
+//! idle server would hold 2 GB indefinitely.
 
 use std::time::Duration;
 
@@ -11,26 +10,26 @@ use tokio::time::sleep;
 
 use crate::huge_pages::SmallPages;
 
-/// Pauses between two occasions: short ones first, since reading a large state makes a process grow at its start, each
-/// twice as long as the one before. At each occasion a quarter of the allocator's areas is looked at, one at least.
+/// The interval between purges starts short and doubles, because loading a large checkpoint grows the process
+/// at startup. Each purge scans a quarter of the allocator's arenas, and at least one.
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// A block of so many bytes has pages of its own. Nothing is written to them, so the system has to find none.
+/// Large enough to get its own pages. They are never touched, so the OS does not back them.
 const BLOCK_BYTES: usize = 1 << 20;
 
-/// Gives the allocator occasions, and a process that has grown huge pages, until the runtime ends.
-pub async fn look_after_memory(mut small_pages: Option<SmallPages>) {
-    let mut pause = PAUSE_FIRST;
+/// Periodically triggers allocator purges, and enables huge pages once the process has grown.
+pub async fn look_after_memory(mut deferred_huge_pages: Option<SmallPages>) {
+    let mut interval = PAUSE_FIRST;
     loop {
-        sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        sleep(interval).await;
+        interval = (interval * 2).min(PAUSE_MAX);
         return_freed();
-        small_pages = small_pages.and_then(SmallPages::unless_grown);
+        deferred_huge_pages = deferred_huge_pages.and_then(SmallPages::unless_grown);
     }
 }
 
-/// An occasion for the allocator to give back some of what was freed a second ago or earlier.
+/// Prompts the allocator to return some of the memory that was freed at least a second ago.
 pub fn return_freed() {
     drop(std::hint::black_box(Vec::<u8>::with_capacity(BLOCK_BYTES)));
 }

@@ -1,4 +1,4 @@
-//! The leadership changes hands: because an operator asks for it, or because the process ends; and the first election of all.
+//! Transfers leadership on request or at shutdown, and speeds up the first election.
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/server.go` (`moveLeader`, `TryTransferLeadershipOnShutdown`).
 
@@ -11,25 +11,23 @@ use tracing::{info, warn};
 
 use super::{Member, reconfigure};
 
-/// Pause before it is looked again who leads.
-/// Source: as above, `interval` is a heartbeat; a hand-over takes a round trip and a sync.
+/// etcd polls once per heartbeat, but a transfer takes only a round trip and a sync.
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
 
-/// Time that a process which ends gives its hand-over.
 const ENDING_LIMIT: Duration = Duration::from_millis(500);
 
-/// How long the first election waits for peers to be shortened, and how often it is looked for them.
+/// How long to wait for peers before giving up on fast-forwarding the first election.
 /// Source: etcd v3.7.1 `server/etcdserver/server.go`, `adjustTicks`.
 const PEERS_WAIT_MAX: Duration = Duration::from_secs(5);
 const PEERS_LOOK_AGAIN: Duration = Duration::from_millis(50);
 
-/// Hands the leadership to `to` and waits until another member leads. It has no limit of its own.
+/// Transfers leadership to `to` and waits until another member leads. The caller must apply a timeout.
 pub async fn transfer(member: &Member, to: MemberId) {
     let started = Instant::now();
     let from = member.identity().member;
     info!("local-member-id" = %from, "current-leader-member-id" = %from, "transferee-member-id" = %to, "leadership transfer starting");
     member.transfer_leader(to);
-    // Who leads is told by the machines, which tell nobody else.
+    // There is no notification for leader changes, so poll.
     while member.is_leader() || !member.has_leader() {
         sleep(LOOK_AGAIN).await;
     }
@@ -37,7 +35,7 @@ pub async fn transfer(member: &Member, to: MemberId) {
     info!("local-member-id" = %from, "old-leader-member-id" = %from, "new-leader-member-id" = %member.leader(), took = %format_args!("{took:?}"), "leadership transfer finished");
 }
 
-/// Gives the leadership away, if this member has it, before its process ends.
+/// Transfers leadership before shutdown, if this member is the leader.
 pub async fn hand_over(member: &Member) {
     if !member.is_leader() {
         return info!("skipped leadership transfer; local server is not leader");
@@ -50,24 +48,24 @@ pub async fn hand_over(member: &Member) {
     }
 }
 
-/// The voter that is reached and has most of the log.
+/// Returns the connected voter with the most up-to-date log.
 async fn successor(member: &Member) -> Option<MemberId> {
     let progress = reconfigure::progress(member).await.ok()?;
     let local = member.identity().member;
     let voters = progress
         .iter()
         .filter(|peer| !peer.is_learner && peer.member != local);
-    let reached = |id| member.links().is_some_and(|links| links.is_connected(id));
+    let is_connected = |id| member.links().is_some_and(|links| links.is_connected(id));
     voters
-        .filter(|peer| reached(peer.member))
+        .filter(|peer| is_connected(peer.member))
         .max_by_key(|peer| peer.matched)
         .map(|peer| peer.member)
 }
 
-/// Shortens the wait for the first election, once enough peers are there to hold it.
+/// Shortens the first election timeout once a quorum is connected.
 pub async fn advance_election(member: Member) {
-    let end = Instant::now() + PEERS_WAIT_MAX;
-    while Instant::now() < end && !member.has_leader() {
+    let deadline = Instant::now() + PEERS_WAIT_MAX;
+    while Instant::now() < deadline && !member.has_leader() {
         let view = member.read_view();
         let voters: Vec<_> = view
             .cluster
@@ -75,8 +73,8 @@ pub async fn advance_election(member: Member) {
             .voters()
             .map(|voter| voter.id())
             .collect();
-        let reached = |id: &&MemberId| member.links().is_some_and(|links| links.is_connected(**id));
-        let connected = 1 + voters.iter().filter(reached).count();
+        let is_connected = |id: &&MemberId| member.links().is_some_and(|links| links.is_connected(**id));
+        let connected = 1 + voters.iter().filter(is_connected).count();
         if voters.len() > 1 && connected > voters.len() / 2 {
             info!(
                 connected,

@@ -1,4 +1,4 @@
-//! Heartbeats that a leader sends late: its disk or its machine is too slow for its heartbeat interval.
+//! Detects late heartbeats, a sign that the leader's disk or CPU is too slow for the heartbeat interval.
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/raft.go` (`processMessages`), `pkg/contention/contention.go`.
 
@@ -7,20 +7,20 @@ use std::time::Duration;
 
 use kvorum_proto::ids::{MemberId, Moment};
 
-/// A heartbeat may come so many intervals after the one before.
+/// A heartbeat is late if it follows the previous one by more than this many intervals.
 const INTERVALS_MAX: u32 = 2;
 
-/// When each peer got its last heartbeat.
+/// When the last heartbeat was sent to each peer.
 #[derive(Debug, Default)]
 pub(super) struct Heartbeats(BTreeMap<MemberId, Moment>);
 
 impl Heartbeats {
-    /// The lead has changed: what was before does not count.
+    /// Forgets all send times after a leader change.
     pub(super) fn reset(&mut self) {
         self.0.clear();
     }
 
-    /// A heartbeat leaves for a peer now: by how much it is late, if it is.
+    /// Records a heartbeat and returns how late it is, if at all.
     pub(super) fn sent(
         &mut self,
         to: MemberId,

@@ -1,49 +1,49 @@
-//! Huge pages of memory from the moment on when the process is large enough to fill them.
+//! Defers transparent huge pages until the process is large enough to fill them.
 //!
-//! The allocator asks the system for huge pages, of 2 MiB. A large store is quicker with them: reads of random keys look
-//! up fewer addresses. A member at rest has less than 2 MB in use, but in five places of the allocator's area, each for
-//! another size of block, so that it would hold 10 MB. The system lets a process say that it wants none, and take that
-//! back: what comes later are huge pages, and in time the system makes such ones of what is there.
+//! The allocator requests 2 MiB huge pages, which speed up random reads of a large store by reducing TLB
+//! misses. An idle member uses less than 2 MB, but spread over five size classes, so with huge pages it would
+//! hold 10 MB. They are therefore disabled at startup and re-enabled later. The kernel then gradually
+//! collapses existing pages.
 
 use std::fs;
 
 use rustix::param::page_size;
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 
-/// Memory of its own up to which a process takes small pages, in bytes.
+/// Huge pages are enabled once anonymous memory exceeds this size.
 const SMALL_BYTES_MAX: u64 = 16 << 20;
 
-/// A process that does without huge pages until it has grown.
+/// Exists while huge pages are disabled because the process is still small.
 #[derive(Debug)]
-#[must_use = "huge pages come when it is asked whether the process has grown"]
+#[must_use = "huge pages stay disabled unless `enable_if_process_grew` is called"]
 pub struct SmallPages(());
 
 impl SmallPages {
-    /// Begins to do without. `None` when the system has no such choice, or somebody has made it for this process
-    /// already: that one stands.
+    /// Disables huge pages. Returns `None` if that is unsupported, or if they were already disabled and must
+    /// stay so.
     pub fn begin() -> Option<Self> {
-        let is_free = !transparent_huge_pages_are_disabled().ok()?;
-        (is_free && disable_transparent_huge_pages(true).is_ok()).then_some(Self(()))
+        let was_enabled = !transparent_huge_pages_are_disabled().ok()?;
+        (was_enabled && disable_transparent_huge_pages(true).is_ok()).then_some(Self(()))
     }
 
-    /// Lets the process have huge pages, and is `None`, when it has grown.
+    /// Re-enables huge pages and returns `None` if the process has outgrown the threshold.
     pub fn unless_grown(self) -> Option<Self> {
         if own_bytes() <= SMALL_BYTES_MAX {
             return Some(self);
         }
-        // What was possible once is possible again; a process without huge pages is as right as one with them.
+        // A failure only affects performance.
         let _ = disable_transparent_huge_pages(false);
         None
     }
 }
 
-/// Memory of this process that is no file's, in bytes; 0 when the system does not tell.
+/// Returns 0 if the OS does not report it.
 fn own_bytes() -> u64 {
-    // Pages: of the whole process, resident, and of these those that files have.
+    // The first three fields are the total, resident and file-backed page counts.
     let statm = fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let mut pages = statm
         .split_ascii_whitespace()
         .map_while(|number| number.parse::<u64>().ok());
-    let (resident, of_files) = (pages.nth(1).unwrap_or(0), pages.next().unwrap_or(0));
-    resident.saturating_sub(of_files) * page_size() as u64
+    let (resident, file_backed) = (pages.nth(1).unwrap_or(0), pages.next().unwrap_or(0));
+    resident.saturating_sub(file_backed) * page_size() as u64
 }

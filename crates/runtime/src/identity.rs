@@ -1,12 +1,12 @@
-//! Which member of which cluster this is.
+//! The ids of the local member and its cluster.
 
 use kvorum_proto::ids::{ClusterId, MemberId};
 
-/// Who this member is.
+/// Identifies the local member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster.
+    /// The cluster id.
     pub cluster: ClusterId,
-    /// The member.
+    /// The member id.
     pub member: MemberId,
 }

@@ -189,16 +189,16 @@ impl LeaderLatency {
             MessageType::MsgHeartbeatResp => {
                 // An overdue heartbeat may have been dropped, so any response ends its sample.
                 let is_overdue = follower.heartbeat.age(now) > interval;
-                let answers = |sent| is_overdue || sent == tag(message);
+                let matches_sent = |sent| is_overdue || sent == tag(message);
                 follower
                     .heartbeat
-                    .stop_if(answers, now, interval, &follower.heartbeat_histogram);
+                    .stop_if(matches_sent, now, interval, &follower.heartbeat_histogram);
             }
             _ => {}
         }
     }
 
-    /// Follows the leader's log after a step of consensus.
+    /// Updates the commit latency after a consensus step.
     pub(crate) fn log_advanced(
         &self,
         last: LogIndex,

@@ -1,4 +1,4 @@
-//! Questions that only the leader can answer, asked of it on behalf of a client of this member.
+//! Forwards lease requests to the leader on behalf of this member's clients.
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/v3_server.go` (`LeaseRenew`, `LeaseTimeToLive`).
 
@@ -14,24 +14,23 @@ use tokio::time::{sleep, timeout};
 use super::{Member, reconfigure};
 use crate::peer::ask::{self, LeaseError};
 
-/// Pause before the leader is looked for again. Source: as above, `LeaseRenew`.
+/// Source: as above, `LeaseRenew`.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// Time for one question.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Keeps a lease alive: its lifetime in seconds, 0 when there is no such lease.
+/// Renews a lease. Returns its TTL in seconds, or 0 if it does not exist.
 ///
 /// # Errors
-/// No leader had an answer in time.
+/// No leader responded in time.
 pub async fn keep_alive(member: &Member, id: LeaseId) -> Result<i64, RequestError> {
     let dialer = member.dialer();
-    let asked = async {
+    let attempts = async {
         loop {
             if member.is_leader() {
-                let ask = |token, id| Input::KeepAlive { token, id };
+                let make_input = |token, id| Input::KeepAlive { token, id };
                 if let lease::Output::KeptAlive { ttl_seconds, .. } =
-                    member.lease_answer(id, ask).await?
+                    member.lease_answer(id, make_input).await?
                 {
                     return Ok(ttl_seconds);
                 }
@@ -46,13 +45,13 @@ pub async fn keep_alive(member: &Member, id: LeaseId) -> Result<i64, RequestErro
             sleep(RETRY).await;
         }
     };
-    bounded(member, asked).await
+    bounded(member, attempts).await
 }
 
-/// How long a lease has to live; a lifetime of -1 when there is no such lease.
+/// Returns a lease's remaining TTL, which is -1 if the lease does not exist.
 ///
 /// # Errors
-/// No leader had an answer in time.
+/// No leader responded in time.
 pub async fn time_to_live(
     member: &Member,
     request: LeaseTimeToLiveRequest,
@@ -64,14 +63,14 @@ pub async fn time_to_live(
         ..LeaseTimeToLiveResponse::default()
     };
     let dialer = member.dialer();
-    let asked = async {
+    let attempts = async {
         loop {
             if member.is_leader() {
                 return here(member, &request).await;
             }
             for url in urls(member) {
                 match ask::time_to_live(&dialer, &url, request, ANSWER_TIMEOUT).await {
-                    Ok(found) => return Ok(found),
+                    Ok(response) => return Ok(response),
                     Err(LeaseError::NotFound) => return Ok(unknown),
                     Err(LeaseError::Other) => {}
                 }
@@ -79,21 +78,21 @@ pub async fn time_to_live(
             sleep(RETRY).await;
         }
     };
-    bounded(member, asked).await
+    bounded(member, attempts).await
 }
 
-/// The leadership came here while the question was under way.
+/// Used if this member became leader while the request was being forwarded.
 async fn here(
     member: &Member,
     request: &LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, RequestError> {
     let id = LeaseId(request.id);
-    let ask = |token, id| Input::TimeToLive { token, id };
+    let make_input = |token, id| Input::TimeToLive { token, id };
     let lease::Output::TimeToLive {
         ttl_seconds,
         granted_seconds,
         ..
-    } = member.lease_answer(id, ask).await?
+    } = member.lease_answer(id, make_input).await?
     else {
         return Err(RequestError::LeaderChanged);
     };
@@ -120,10 +119,10 @@ fn urls(member: &Member) -> Vec<String> {
 
 async fn bounded<T>(
     member: &Member,
-    asked: impl Future<Output = Result<T, RequestError>>,
+    future: impl Future<Output = Result<T, RequestError>>,
 ) -> Result<T, RequestError> {
     let limit = member.settings().request_timeout;
-    timeout(limit, asked)
+    timeout(limit, future)
         .await
         .unwrap_or(Err(RequestError::Timeout))
 }

@@ -1,4 +1,4 @@
-//! The running member: threads around the machines.
+//! The running member: the threads that drive the state machines.
 //!
 //! ```text
 //!  connections (tokio) ──Command──► core thread ──Job──► wal, wal-background, state, copier threads
@@ -8,11 +8,11 @@
 //!        └──StreamSink─ watch thread ◄─┘ events with their view
 //! ```
 //!
-//! The core thread turns the [`Core`](kvorum_member::core::Core) and nothing else: it gathers what all connections
-//! ask, gives it to the machines in one batch, and hands their outputs on. It writes small groups of a lone member's
-//! log, touches no other file and never encodes a list. A connection that is alone with its request takes its place
-//! (`door`). Ranges run where the connection lives, on the newest published view. Watchers live on a thread of their
-//! own, so that a storm of events does not delay a put.
+//! The core thread only drives the [`Core`](kvorum_member::core::Core): it batches the requests of all
+//! connections and dispatches the outputs. It never encodes a range response, and its only file I/O is small
+//! WAL writes in a single-member cluster. While it is idle, a connection may drive the state machines itself
+//! (`core_driver`). Ranges run in the connection's task on the latest published view. Watchers have their own
+//! thread, so a burst of events does not delay a put.
 
 pub mod bootstrap;
 pub mod data_directory;

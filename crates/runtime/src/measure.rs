@@ -1,4 +1,4 @@
-//! What the machines count, under the official names.
+//! Exports the state machines' counters under etcd's metric names.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use kvorum_proto::ids::MemberId;
 
 use kvorum_metrics::{Histogram, Metrics};
 
-/// What the machines had counted when the replay of the log was over: counters of the process begin there.
+/// Counter values at the end of WAL replay. Exported counters are relative to these.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Baseline {
     store: mvcc::Counts,
@@ -24,22 +24,21 @@ pub(super) struct Baseline {
 }
 
 impl Baseline {
-    /// None while the replay goes on.
+    /// Returns `None` during replay.
     pub(super) fn take(core: &Core) -> Option<Self> {
-        let over = core.replay().is_none();
-        over.then(|| Self {
+        let is_replayed = core.replay().is_none();
+        is_replayed.then(|| Self {
             store: core.apply().counts(),
             leases: core.leases().counts(),
         })
     }
 }
 
-/// Where the machines stand after a turn.
-pub(super) fn standing(metrics: &Metrics, core: &Core, waiting: usize) {
+pub(super) fn standing(metrics: &Metrics, core: &Core, pending_proposals: usize) {
     let status = core.status();
     metrics.proposals_committed.set(status.committed.0 as f64);
     metrics.proposals_applied.set(status.applied.0 as f64);
-    metrics.proposals_pending.set(waiting as f64);
+    metrics.proposals_pending.set(pending_proposals as f64);
     let apply = core.apply();
     let view = apply.read_view().keys;
     let sizes = apply.sizes();
@@ -52,8 +51,7 @@ pub(super) fn standing(metrics: &Metrics, core: &Core, waiting: usize) {
         .set(view.count(&Interval::all(), 0).unwrap_or_default() as f64);
 }
 
-/// The files of the state. `age`: time since the last checkpoint.
-pub(super) fn files(metrics: &Metrics, core: &Core, age: Duration) {
+pub(super) fn files(metrics: &Metrics, core: &Core, checkpoint_age: Duration) {
     let counts = core.apply().segment_counts();
     metrics.segments.set(counts.segments as f64);
     metrics.segment_bytes.set(counts.stored_bytes as f64);
@@ -64,13 +62,12 @@ pub(super) fn files(metrics: &Metrics, core: &Core, age: Duration) {
     metrics.segment_live_ratio.set(live);
     metrics.segments_retired.set(counts.retired as f64);
     metrics.segments_unwritten.set(counts.unwritten as f64);
-    metrics.checkpoint_age.set(age.as_secs_f64());
+    metrics.checkpoint_age.set(checkpoint_age.as_secs_f64());
     metrics
         .checkpoint_index
         .set(core.last_checkpoint().0 as f64);
 }
 
-/// What the machines have done since `baseline`.
 pub(super) fn done(metrics: &Metrics, core: &Core, baseline: &Baseline) {
     let (store, before) = (core.apply().counts(), baseline.store);
     metrics
@@ -102,7 +99,7 @@ pub(super) fn done(metrics: &Metrics, core: &Core, baseline: &Baseline) {
         .raise_to(leases.expired.saturating_sub(before.expired));
 }
 
-/// The histograms of requests that the core thread answers, each looked up once.
+/// Caches the histograms of requests completed by the core thread.
 #[derive(Default)]
 pub(super) struct Times {
     /// By operation and success.
@@ -112,7 +109,7 @@ pub(super) struct Times {
 }
 
 impl Times {
-    /// A request was applied; `elapsed` is the time of the batch it was in.
+    /// `elapsed` is the time taken to apply the request's whole batch.
     pub(super) fn applied(
         &mut self,
         metrics: &Metrics,
@@ -132,7 +129,7 @@ impl Times {
         }
     }
 
-    /// A request was answered, or given up, `elapsed` after it came.
+    /// `elapsed` is the time from arrival to response or timeout.
     pub(crate) fn requested(
         &mut self,
         metrics: &Metrics,
@@ -147,8 +144,8 @@ impl Times {
     }
 }
 
-/// The histograms of ranges that succeed. Every read counts in them, on whatever thread it runs, so they are looked up
-/// once: the table of a family has a lock.
+/// Caches the histograms of successful ranges. Every read on every thread updates them, and a label lookup
+/// takes a lock.
 #[derive(Default)]
 pub(super) struct RangeTimes {
     executed: OnceLock<Arc<Histogram>>,
@@ -156,7 +153,7 @@ pub(super) struct RangeTimes {
 }
 
 impl RangeTimes {
-    /// A range or a transaction that only reads was executed.
+    /// Records the execution time of a range or read-only transaction.
     pub(super) fn executed(&self, metrics: &Metrics, succeeded: bool, elapsed: Duration) {
         metrics.ranges.increment();
         let look_up = || metrics.range_duration.with(&[success(succeeded)]);
@@ -167,7 +164,7 @@ impl RangeTimes {
         }
     }
 
-    /// A range was answered, `elapsed` after it came.
+    /// Records the time from a range's arrival to its response.
     pub(crate) fn requested(&self, metrics: &Metrics, elapsed: Duration) {
         let look_up = || metrics.request_duration.with(&[success(true), "Range"]);
         self.requested
@@ -176,29 +173,27 @@ impl RangeTimes {
     }
 }
 
-/// The histogram of a name and an outcome, looked up if it is not known yet.
 fn known<'a>(
-    known: &'a mut Vec<(&'static str, bool, Arc<Histogram>)>,
+    cache: &'a mut Vec<(&'static str, bool, Arc<Histogram>)>,
     name: &'static str,
     succeeded: bool,
     look_up: impl FnOnce() -> Arc<Histogram>,
 ) -> &'a Histogram {
-    let place = known
+    let index = cache
         .iter()
         .position(|(other, outcome, _)| *other == name && *outcome == succeeded)
         .unwrap_or_else(|| {
-            known.push((name, succeeded, look_up()));
-            known.len() - 1
+            cache.push((name, succeeded, look_up()));
+            cache.len() - 1
         });
-    &known[place].2
+    &cache[index].2
 }
 
-/// The value of the label that says how a request ended.
 fn success(succeeded: bool) -> &'static str {
     if succeeded { "true" } else { "false" }
 }
 
-/// A request was answered, or given up, `elapsed` after it came.
+/// Records the time from a request's arrival to its response or timeout.
 pub fn requested(metrics: &Metrics, kind: &str, succeeded: bool, elapsed: Duration) {
     let labels = [success(succeeded), kind];
     metrics
@@ -207,7 +202,6 @@ pub fn requested(metrics: &Metrics, kind: &str, succeeded: bool, elapsed: Durati
         .observe_duration(elapsed);
 }
 
-/// What a proposal asks for, as the metrics name it.
 /// Source: etcd v3.7.1 `server/etcdserver/v3_server.go`, `getRequestType`.
 pub(super) fn kind(payload: &Payload) -> &'static str {
     match payload {
@@ -244,7 +238,6 @@ pub(super) fn kind(payload: &Payload) -> &'static str {
     }
 }
 
-/// The label that official servers give a request.
 /// Source: etcd v3.7.1 `server/etcdserver/apply/apply.go`.
 fn operation(response: &Response, kind: &'static str) -> &'static str {
     match response {
@@ -263,7 +256,6 @@ fn operation(response: &Response, kind: &'static str) -> &'static str {
     }
 }
 
-/// Who leads.
 pub(super) fn leadership(metrics: &Metrics, is_leader: bool, leader: MemberId) {
     metrics.is_leader.set(f64::from(u8::from(is_leader)));
     metrics
@@ -271,7 +263,6 @@ pub(super) fn leadership(metrics: &Metrics, is_leader: bool, leader: MemberId) {
         .set(f64::from(u8::from(leader != MemberId(0))));
 }
 
-/// Something happened that operators watch.
 pub(super) fn notice(metrics: &Metrics, effect: &Effect) {
     if let Effect::CompactionFinished { .. } = effect {
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
@@ -281,12 +272,12 @@ pub(super) fn notice(metrics: &Metrics, effect: &Effect) {
     }
 }
 
-/// A step of a compaction kept the machines from other work.
+/// Records how long a compaction step blocked other work.
 pub(super) fn compaction_step(metrics: &Metrics, elapsed: Duration) {
     metrics.compaction_pause.observe(milliseconds(elapsed));
 }
 
-/// The removal of compacted history is done, so long after its first step.
+/// Records the time from a compaction's first step to its last.
 pub(super) fn compacted(metrics: &Metrics, elapsed: Duration) {
     metrics.compaction_duration.observe(milliseconds(elapsed));
 }
@@ -295,7 +286,6 @@ fn milliseconds(elapsed: Duration) -> f64 {
     elapsed.as_secs_f64() * 1000.0
 }
 
-/// What the members agreed on has changed. `local`: this member.
 pub(super) fn cluster(metrics: &Metrics, local: MemberId, cluster: &ClusterState) {
     metrics.cluster_version.clear();
     if let Some(version) = cluster.version {
@@ -308,7 +298,7 @@ pub(super) fn cluster(metrics: &Metrics, local: MemberId, cluster: &ClusterState
     known_peers(metrics, local, &cluster.roster);
 }
 
-/// 1 for each member, this one among them, and 0 for each that was removed.
+/// Sets 1 for each current member, including this one, and 0 for each removed member.
 /// Source: etcd v3.7.1 `server/etcdserver/api/membership/cluster.go`, `buildMembershipMetric`.
 fn known_peers(metrics: &Metrics, local: MemberId, roster: &Roster) {
     let local = local.to_string();
@@ -329,7 +319,6 @@ fn alarms(metrics: &Metrics, alarms: &Alarms) {
     }
 }
 
-/// A watch message was handed to its stream.
 pub(super) fn watch_sent(metrics: &Metrics, kind: MessageKind, events: usize, elapsed: Duration) {
     match kind {
         MessageKind::Control | MessageKind::Compacted => {
@@ -344,7 +333,6 @@ pub(super) fn watch_sent(metrics: &Metrics, kind: MessageKind, events: usize, el
     }
 }
 
-/// The watchers in numbers.
 pub(super) fn watch_counts(metrics: &Metrics, counts: &Counts) {
     metrics.watch_streams.set(counts.streams as f64);
     metrics.watchers.set(counts.watchers as f64);

@@ -1,4 +1,4 @@
-//! The member as the services see it.
+//! The handle through which services access the running member.
 
 mod background;
 mod leases;
@@ -29,13 +29,13 @@ use kvorum_transport::Turn;
 /// Settings for requests and membership changes.
 #[derive(Clone, Copy, Debug)]
 pub struct MemberSettings {
-    /// How much may be stored.
+    /// The storage quota.
     pub quota: Quota,
-    /// How long a request may take: 5 s and two election timeouts.
+    /// The request timeout: 5 s plus two election timeouts.
     pub request_timeout: Duration,
     /// Refuse membership changes that endanger the quorum (`--strict-reconfig-check`).
     pub strict_reconfig_check: bool,
-    /// Most learners that there may be (`--max-learners`).
+    /// Maximum number of learners (`--max-learners`).
     pub learners_max: usize,
     /// `--enable-v2`.
     pub serves_v2: bool,
@@ -45,7 +45,7 @@ pub struct MemberSettings {
     pub unhealthy_during_defrag: bool,
 }
 
-/// A handle to the running member; clones are the same member.
+/// A cheaply cloneable handle to the running member.
 ///
 /// It reads the [`PublishedState`] and sends requests to the state machines.
 #[derive(Clone)]
@@ -74,18 +74,18 @@ impl Deref for Member {
 }
 
 impl Member {
-    /// A member whose core thread is yet to start.
+    /// Creates the handle before the core thread starts.
     pub(super) fn new(
         published: Arc<PublishedState>,
         queue: Arc<CommandQueue>,
-        door: Arc<Door>,
+        driver: Arc<Door>,
         request_ids: RequestIds,
         settings: MemberSettings,
     ) -> Self {
         Self(Arc::new(MemberState {
             published,
             queue,
-            door,
+            door: driver,
             links: OnceLock::new(),
             settings,
             request_ids,
@@ -101,25 +101,25 @@ impl Member {
         self.0.settings
     }
 
-    /// The quota in force.
+    /// The storage quota.
     #[must_use]
     pub fn quota(&self) -> Quota {
         self.0.settings.quota
     }
 
-    /// Whether the member is about to end.
+    /// Whether the member is shutting down.
     #[must_use]
     pub fn is_stopping(&self) -> bool {
         self.0.queue.is_closed()
     }
 
-    /// Counts a range, or a transaction that only reads, that was executed.
+    /// Records the execution time of a range or read-only transaction.
     pub fn range_executed(&self, started: Instant, succeeded: bool) {
         let times = &self.0.range_times;
         times.executed(self.metrics(), succeeded, started.elapsed());
     }
 
-    /// Counts a range that was answered and had arrived at `since`.
+    /// Records the total latency of a range that arrived at `since`.
     pub fn range_answered(&self, since: Instant) {
         let times = &self.0.range_times;
         times.requested(self.metrics(), since.elapsed());
@@ -132,7 +132,7 @@ impl Member {
         self.end_turn(&mut turn);
     }
 
-    /// Sends all requests that the calls of a turn have made, together.
+    /// Submits all commands collected during `turn` as one batch.
     pub fn end_turn(&self, turn: &mut Turn) {
         let Some(command) = take_commands(turn, self.0.queue.spare_lists()) else {
             return;
@@ -145,32 +145,32 @@ impl Member {
         }
     }
 
-    /// Calls `look` with the state machines between two of their steps. It runs on the core thread.
-    pub fn inspect(&self, look: impl FnOnce(&Core, ConsensusStatus) + Send + 'static) {
-        self.0.queue.send(Command::Inspect(Box::new(look)));
+    /// Runs `callback` on the core thread, between two steps of the state machines.
+    pub fn inspect(&self, callback: impl FnOnce(&Core, ConsensusStatus) + Send + 'static) {
+        self.0.queue.send(Command::Inspect(Box::new(callback)));
     }
 
-    /// Returns freed space of the store, then calls `then`.
-    pub fn defragment(&self, then: impl FnOnce() + Send + 'static) {
-        self.0.queue.send(Command::Defragment(Box::new(then)));
+    /// Releases the store's unused space, then calls `on_done`.
+    pub fn defragment(&self, on_done: impl FnOnce() + Send + 'static) {
+        self.0.queue.send(Command::Defragment(Box::new(on_done)));
     }
 
-    /// Tells the state machines about a peer, the disk or a received snapshot.
-    pub(crate) fn tell_machines(&self, news: core::Input) {
-        self.0.queue.send(Command::Input(news));
+    /// Sends a peer, disk or snapshot event to the state machines.
+    pub(crate) fn tell_machines(&self, input: core::Input) {
+        self.0.queue.send(Command::Input(input));
     }
 
-    /// Begins to hand the leadership over. [`leader`](PublishedState::leader) shows whether it worked.
+    /// Starts a leadership transfer. [`leader`](PublishedState::leader) shows whether it succeeded.
     pub(crate) fn transfer_leader(&self, to: MemberId) {
         self.tell_machines(core::Input::TransferLeader(to));
     }
 
-    /// Stops the member because its disk failed: nobody knows what the disk holds now.
+    /// Stops the member, because the disk's contents are unknown after a failure.
     pub(super) fn disk_failed(&self, reason: String) {
         self.0.queue.send(Command::Failed(reason));
     }
 
-    /// Lets the core thread end.
+    /// Asks the core thread to stop.
     pub fn stop(&self) {
         self.0.queue.send(Command::Stop);
     }

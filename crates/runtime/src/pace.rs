@@ -1,22 +1,22 @@
-//! How fast background work may use the disk: as fast as clients do not notice.
+//! Throttles background disk I/O so that clients do not notice it.
 //!
-//! What clients wait for is the write of a group to the log. [`Latency`] knows how long that takes when the disk is
-//! left alone, and how long it takes now. [`Pace`] lets work go faster, step by step, until groups take clearly
-//! longer than alone; then it halves its speed.
+//! Clients wait for WAL group writes. [`Latency`] tracks their current latency and their baseline without
+//! background I/O. [`Pace`] raises the background rate in steps until writes are clearly slower than the
+//! baseline, then halves it.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// A group is slowed down when it takes longer than alone by this part, in percent, and by [`NOTICED`].
+/// Writes count as slowed if they exceed the baseline by this percentage plus [`NOTICED`].
 const SLOWED_PERCENT: u32 = 50;
-/// A delay below this is none.
+/// Smaller delays are treated as noise.
 const NOTICED: Duration = Duration::from_micros(200);
-/// How much a new measurement counts in the present latency: one part in so many.
+/// A new sample has weight 1/n in the recent average.
 const PRESENT: u32 = 8;
-/// How much it counts in the latency of a disk that is left alone.
+/// A new sample has weight 1/n in the baseline.
 const ALONE: u32 = 64;
 
-/// What a group write takes. Clones tell of the same log.
+/// Tracks the latency of WAL group writes. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Latency(Arc<Mutex<Measured>>);
 
@@ -25,7 +25,6 @@ struct Measured {
     alone: Duration,
     present: Duration,
     groups: u64,
-    /// Background work is on its way.
     disturbers: u32,
 }
 
@@ -44,67 +43,65 @@ impl Measured {
     }
 }
 
-fn mean(before: Duration, new: Duration, parts: u32) -> Duration {
-    if before == Duration::ZERO {
-        return new;
+fn mean(average: Duration, sample: Duration, window: u32) -> Duration {
+    if average == Duration::ZERO {
+        return sample;
     }
-    before * (parts - 1) / parts + new / parts
+    average * (window - 1) / window + sample / window
 }
 
 impl Latency {
-    fn with<T>(&self, look: impl FnOnce(&mut Measured) -> T) -> T {
-        // Each change is one assignment after the other; a panic in between leaves numbers, if odd ones.
+    fn with<T>(&self, access: impl FnOnce(&mut Measured) -> T) -> T {
+        // Poisoning is harmless: at worst the averages are slightly off.
         look(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// A group took so long.
     pub(crate) fn observe(&self, took: Duration) {
-        self.with(|measured| measured.observe(took));
+        self.with(|stats| stats.observe(took));
     }
 
-    /// What a group takes now; zero before the first.
+    /// Zero before the first write.
     pub(super) fn present(&self) -> Duration {
-        self.with(|measured| measured.present)
+        self.with(|stats| stats.present)
     }
 
-    /// Until it is dropped, background work is on its way.
+    /// Freezes the baseline until the guard is dropped.
     pub(crate) fn disturb(&self) -> Disturbance {
-        self.with(|measured| measured.disturbers += 1);
+        self.with(|stats| stats.disturbers += 1);
         Disturbance(self.clone())
     }
 }
 
-/// Background work on its way.
+/// Marks background I/O as active while it exists.
 pub(crate) struct Disturbance(Latency);
 
 impl Drop for Disturbance {
     fn drop(&mut self) {
         self.0
-            .with(|measured| measured.disturbers = measured.disturbers.saturating_sub(1));
+            .with(|stats| stats.disturbers = stats.disturbers.saturating_sub(1));
     }
 }
 
-/// The speed of one kind of background work.
+/// The adaptive rate limit of one kind of background work.
 #[derive(Debug)]
 pub(crate) struct Pace {
     latency: Latency,
     bytes_per_second: u64,
     bytes_per_second_min: u64,
     bytes_per_second_max: u64,
-    /// Groups that were measured at the last look.
     groups: u64,
 }
 
-/// From nothing to the fastest speed there are so many steps.
+/// Number of increments between zero and the maximum rate.
 const STEPS: u64 = 16;
 
 impl Pace {
-    /// Down to a sixteenth of the highest speed. Begins at half of it.
+    /// Starts at half the maximum rate and never drops below a sixteenth of it.
     pub(super) fn new(latency: Latency, bytes_per_second_max: u64) -> Self {
         Self::between(latency, bytes_per_second_max / STEPS, bytes_per_second_max)
     }
 
-    /// Between these speeds, of which the first is not 0. Begins at half of the highest one.
+    /// Starts at half the maximum rate. The minimum must not be 0.
     pub(crate) fn between(
         latency: Latency,
         bytes_per_second_min: u64,
@@ -119,37 +116,36 @@ impl Pace {
         }
     }
 
-    /// So many bytes were read or written: how long to wait before the next ones.
+    /// Adjusts the rate and returns how long to wait after transferring `bytes`.
     pub(super) fn pause(&mut self, bytes: u64) -> Duration {
         self.look();
         self.time_for(bytes)
     }
 
-    /// Goes faster by a step, or half as fast when groups measured since the last look took too long.
+    /// Halves the rate if WAL writes since the last call were slowed; otherwise raises it by one step.
     pub(crate) fn look(&mut self) {
-        let measured = self.latency.with(|measured| *measured);
-        let is_noticed = measured.groups != self.groups && measured.is_slowed();
-        self.groups = measured.groups;
+        let stats = self.latency.with(|stats| *stats);
+        let is_slowed = stats.groups != self.groups && stats.is_slowed();
+        self.groups = stats.groups;
         let step = self.bytes_per_second_max / STEPS;
-        self.bytes_per_second = if is_noticed {
+        self.bytes_per_second = if is_slowed {
             (self.bytes_per_second / 2).max(self.bytes_per_second_min)
         } else {
             (self.bytes_per_second + step).min(self.bytes_per_second_max)
         };
     }
 
-    /// How long so many bytes take at the present speed.
+    /// Time to transfer `bytes` at the current rate.
     pub(crate) fn time_for(&self, bytes: u64) -> Duration {
         time_for(bytes, self.bytes_per_second)
     }
 
-    /// The present speed.
     pub(super) fn bytes_per_second(&self) -> u64 {
         self.bytes_per_second
     }
 }
 
-/// How long so many bytes take at a speed, which is not 0.
+/// `per_second` must not be 0.
 pub(super) fn time_for(bytes: u64, per_second: u64) -> Duration {
     Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / per_second)
 }
@@ -164,10 +160,10 @@ mod tests {
         Duration::from_micros(micros)
     }
 
-    /// The speed after so many steps, with a group that takes so long before each.
-    fn speed(pace: &mut Pace, steps: usize, group: Option<Duration>) -> u64 {
+    /// Records a WAL write of duration `write_latency` before each step.
+    fn speed(pace: &mut Pace, steps: usize, write_latency: Option<Duration>) -> u64 {
         for _ in 0..steps {
-            group
+            write_latency
                 .into_iter()
                 .for_each(|took| pace.latency.observe(took));
             pace.pause(1 << 20);
@@ -181,7 +177,7 @@ mod tests {
         (0..100).for_each(|_| latency.observe(micros(300)));
         let mut pace = Pace::new(latency.clone(), MAX);
         let work = latency.disturb();
-        assert_eq!(speed(&mut pace, 50, Some(micros(400))), MAX, "not noticed");
+        assert_eq!(speed(&mut pace, 50, Some(micros(400))), MAX, "within tolerance");
         assert_eq!(speed(&mut pace, 50, Some(micros(1500))), MAX / 16);
         assert_eq!(speed(&mut pace, 200, Some(micros(300))), MAX);
         drop(work);
@@ -198,7 +194,7 @@ mod tests {
         assert_eq!(
             speed(&mut pace, 50, None),
             MAX,
-            "the last group is long ago"
+            "stale samples should be ignored"
         );
     }
 

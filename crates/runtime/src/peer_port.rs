@@ -1,6 +1,6 @@
-//! What a member answers on its peer port.
+//! Handles requests on the peer port.
 //!
-//! Raft traffic goes to [`raft_requests`]. The other requests ask about the cluster, its leases and the hash of the keys.
+//! Raft traffic goes to [`raft_requests`]. The other requests concern membership, leases and data hashes.
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/api/etcdhttp/peer.go`.
 
@@ -23,17 +23,16 @@ use crate::peer::{Links, ask, digests, hashes};
 use kvorum_transport::answers;
 use kvorum_transport::{HttpBody, HttpExchange, HttpHandler, HttpReply, HttpRequest, HttpResponse};
 
-/// How long a request for the list of members waits for the end of a replay.
+/// How long a member list request waits for WAL replay to finish.
 const REPLAY_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Pause before the replay is checked again.
 const REPLAY_PAUSE: Duration = Duration::from_millis(20);
 
-/// Answers the requests of peers.
+/// The HTTP handler of the peer port.
 pub struct PeerPort {
     member: Member,
     links: Links,
-    /// Answers the requests that clients may send, too.
+    /// Handles the paths shared with the client port.
     common: Arc<dyn HttpHandler>,
 }
 
@@ -93,27 +92,27 @@ async fn answer(member: &Member, request: &HttpRequest, body: HttpBody) -> HttpR
 /// Lists the members once this one has replayed its log. Until then its list is outdated, and a joining member could
 /// mistake a running member for one that has yet to start.
 async fn current_members(member: &Member) -> HttpResponse {
-    let end = Instant::now() + REPLAY_WAIT_MAX;
-    let mut standing = standing(member).await;
-    while standing == Standing::Replays {
-        if Instant::now() > end {
+    let deadline = Instant::now() + REPLAY_WAIT_MAX;
+    let mut phase = standing(member).await;
+    while phase == Standing::Replays {
+        if Instant::now() > deadline {
             return of_cluster(
                 member.identity(),
-                answers::error(503, "the log is still being read"),
+                answers::error(503, "WAL replay is still in progress"),
             );
         }
         sleep(REPLAY_PAUSE).await;
-        standing = self::standing(member).await;
+        phase = self::standing(member).await;
     }
     let mut response = members(member);
-    if let Standing::Founds(revision) = standing {
-        let line = (ask::FOUNDING_REVISION, revision.to_string());
-        response.headers.push(line);
+    if let Standing::Founds(revision) = phase {
+        let header = (ask::FOUNDING_REVISION, revision.to_string());
+        response.headers.push(header);
     }
     response
 }
 
-/// Returns a committed entry, by which another member checks that both logs have the same history.
+/// Returns a committed entry, which the peer uses to check that both logs share a history.
 async fn entry(member: &Member, request: &HttpRequest) -> HttpResponse {
     if request.method != "GET" {
         return answers::method_not_allowed("GET");
@@ -122,7 +121,7 @@ async fn entry(member: &Member, request: &HttpRequest) -> HttpResponse {
     let Ok(up_to) = index.map(LogIndex) else {
         return of_cluster(
             member.identity(),
-            answers::error(400, "an index is missing"),
+            answers::error(400, "missing or invalid log index"),
         );
     };
     match member.query(move |core| core.committed_entry(up_to)).await {
@@ -138,13 +137,13 @@ async fn entry(member: &Member, request: &HttpRequest) -> HttpResponse {
 enum Standing {
     /// The member is applying entries that were committed before it started.
     Replays,
-    /// Its log has only the founding entries. Its initial state has this revision.
+    /// The log has only the founding entries. Holds the initial revision.
     Founds(i64),
     Runs,
 }
 
 async fn standing(member: &Member) -> Standing {
-    let standing = member.query(|core| {
+    let phase = member.query(|core| {
         if core.replay().is_some() {
             Standing::Replays
         } else if core.is_first_start() {
@@ -153,8 +152,8 @@ async fn standing(member: &Member) -> Standing {
             Standing::Runs
         }
     });
-    // A member that is stopping does not answer.
-    standing.await.unwrap_or(Standing::Replays)
+    // Treat a stopping member as not ready.
+    phase.await.unwrap_or(Standing::Replays)
 }
 
 fn members(member: &Member) -> HttpResponse {
@@ -177,7 +176,7 @@ async fn downgrade_enabled(member: &Member) -> HttpResponse {
     of_cluster(member.identity(), response)
 }
 
-/// Promotes a learner at the request of another member, which believes that this one leads.
+/// Handles a promotion forwarded by a peer that considers this member the leader.
 async fn promote(member: &Member, request: &HttpRequest) -> HttpResponse {
     if request.method != "POST" {
         return answers::method_not_allowed("POST");

@@ -1,9 +1,9 @@
-//! Learners that have caught up get a vote without being asked for (`--experimental-kvorum-promote-learners`).
+//! Automatically promotes learners that have caught up (`--experimental-kvorum-promote-learners`).
 //!
-//! The leader looks after its learners in steady intervals. One that answers and is close behind the end of the log
-//! in two looks one after the other is promoted, with the same checks as by `member promote`. What is refused is tried
-//! again at the next look. Closer than for a promotion by hand: nobody watches this one, and a voter that is far behind
-//! makes the cluster wait.
+//! The leader checks its learners periodically. One that is active and close to the end of the log on two
+//! consecutive checks is promoted, with the same validation as `member promote`. A rejected promotion is
+//! retried on the next check. The lag limit is stricter than for manual promotion, because no operator is
+//! watching and a lagging voter can stall the cluster.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,10 +15,8 @@ use tracing::{info, warn};
 
 use super::{Member, reconfigure};
 
-/// Pause between two looks.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
-/// Entries that a learner may be behind the leader.
 const ENTRIES_BEHIND_MAX: u64 = 1000;
 
 /// Promotes learners until the member stops.
@@ -27,7 +25,7 @@ pub async fn promote_learners(member: Member) {
     while !member.is_stopping() {
         sleep(LOOK_AGAIN).await;
         let Ok(progress) = reconfigure::progress(&member).await else {
-            // Another member leads and looks after them.
+            // This member is not the leader.
             ready.clear();
             continue;
         };
@@ -38,14 +36,13 @@ pub async fn promote_learners(member: Member) {
                     info!("promoted-member-id" = %learner, "a learner that had caught up was promoted");
                 }
                 Err(error) => {
-                    warn!("learner-member-id" = %learner, %error, "a learner has caught up and cannot be promoted");
+                    warn!("learner-member-id" = %learner, %error, "failed to promote a learner that has caught up");
                 }
             }
         }
     }
 }
 
-/// The learners that are close behind the leader.
 fn caught_up(progress: &[PeerProgress], leader: MemberId) -> BTreeSet<MemberId> {
     let end = progress.iter().find(|peer| peer.member == leader);
     let end = end.map_or(LogIndex(0), |leader| leader.matched);
@@ -83,7 +80,7 @@ mod tests {
         check(peer(2, true, 4000, true), true);
         check(peer(2, true, 3999, true), false);
         check(peer(2, true, 5000, false), false);
-        // One that was never heard of, in a short log.
+        // A learner that has never responded does not count, even if the log is short.
         let progress = [peer(1, false, 9, true), peer(2, true, 0, true)];
         assert_eq!(caught_up(&progress, MemberId(1)), BTreeSet::new());
     }

@@ -21,7 +21,7 @@ use super::watch_thread::WatchHandle;
 use kvorum_metrics::Metrics;
 use kvorum_transport::Body;
 
-/// The newest view of the store, the leadership, and where watchers get their events.
+/// The latest view of the store, the leadership, and the handle to the watch thread.
 pub struct PublishedState {
     identity: Identity,
     metrics: Arc<Metrics>,
@@ -67,7 +67,7 @@ impl PublishedState {
         }
     }
 
-    /// Who this member is.
+    /// Cluster and member ids.
     #[must_use]
     pub fn identity(&self) -> Identity {
         self.identity
@@ -79,7 +79,7 @@ impl PublishedState {
         &self.metrics
     }
 
-    /// The same metrics, for a thread that keeps them.
+    /// The metrics as an `Arc`, for callers that need ownership.
     pub(crate) fn shared_metrics(&self) -> &Arc<Metrics> {
         &self.metrics
     }
@@ -114,7 +114,7 @@ impl PublishedState {
         self.look(|view| view.cluster.auth.status().enabled)
     }
 
-    /// Opens watch streams.
+    /// The handle to the watch thread.
     #[must_use]
     pub fn watch(&self) -> &WatchHandle {
         &self.watch
@@ -138,8 +138,8 @@ impl PublishedState {
         self.look(ReadView::clone)
     }
 
-    /// Calls `look` with the newest view, which saves cloning it.
-    pub fn look<R>(&self, look: impl FnOnce(&ReadView) -> R) -> R {
+    /// Calls `read` with the latest view, without cloning it.
+    pub fn look<R>(&self, read: impl FnOnce(&ReadView) -> R) -> R {
         look(&self.view.load())
     }
 
@@ -179,7 +179,7 @@ impl PublishedState {
         self.alone.load(Ordering::SeqCst)
     }
 
-    /// The header of a reply at a revision of the store; 0 leaves the revision out.
+    /// Builds a response header. A revision of 0 is omitted on the wire.
     #[must_use]
     pub fn header(&self, revision: i64) -> ResponseHeader {
         ResponseHeader {
@@ -199,9 +199,10 @@ impl PublishedState {
         })
     }
 
-    /// Replaces the view and what is derived from it.
+    /// Replaces the view and the values derived from it.
     pub(super) fn publish(&self, view: ReadView) {
-        // Before the view and its events, so that no watcher sees a change made after it lost its permission.
+        // Sent before the view and its events, so that no watcher sees a change made after it lost its
+        // permission.
         if self.look(|old| old.cluster.auth.status()) != view.cluster.auth.status() {
             self.watch
                 .permissions_changed(Arc::clone(&view.cluster.auth));
@@ -257,9 +258,9 @@ mod tests {
             PublishedState::new(identity, view(&store), watch, authenticator.into(), metrics);
         let mut txn = store.begin();
         txn.put(b"k", b"v", LeaseId(0));
-        txn.finish().expect("a put");
+        txn.finish().expect("commit put");
         let before = published.read_view();
-        assert_eq!(published.current_revision(), 1, "nobody has published it");
+        assert_eq!(published.current_revision(), 1, "the put is not published yet");
         published.publish(view(&store));
         assert_eq!(published.current_revision(), 2);
         assert_eq!(before.keys.current_revision(), 1);

@@ -1,4 +1,4 @@
-//! A snapshot of the leader becomes the state of this member.
+//! Installs a snapshot received from the leader.
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/server.go` (`applySnapshot`).
 
@@ -24,7 +24,6 @@ use super::Member;
 use crate::peer::{Piece, SnapshotRejection, TakeSnapshot};
 use kvorum_logging::with_causes;
 
-/// Takes snapshots in.
 pub(super) struct Receiver {
     pub(super) member: Member,
     pub(super) local: Local,
@@ -32,7 +31,6 @@ pub(super) struct Receiver {
     pub(super) directory: PathBuf,
 }
 
-/// A received file, read page by page.
 struct Received(File);
 
 impl Source for Received {
@@ -52,11 +50,11 @@ impl TakeSnapshot for Receiver {
 
     fn take(&self, file: &Path, message: Box<raftpb::Message>) -> Result<bool, SnapshotRejection> {
         let file = File::open(file).map_err(|error| error.to_string())?;
-        let (file, named) = (Received(file), entry_of(&message));
+        let (file, index) = (Received(file), entry_of(&message));
         let state = checkpoint::take_in(
             &self.executor,
             file,
-            named,
+            index,
             self.local,
             HISTORY_SEGMENT_BYTES,
         );
@@ -73,29 +71,29 @@ impl TakeSnapshot for Receiver {
 
     fn take_files(
         &self,
-        mut pieces: mpsc::Receiver<Piece>,
+        mut chunks: mpsc::Receiver<Piece>,
         message: Box<raftpb::Message>,
     ) -> Result<bool, SnapshotRejection> {
         let receiving = Receiving::begin(&self.executor, entry_of(&message));
         let Some(mut receiving) = receiving.map_err(|error| self.refused(&error))? else {
-            // What is not needed is read, or the sender would not hear the answer.
-            while pieces.blocking_recv().flatten().is_some() {}
+            // Drain the unneeded snapshot, or the sender would never see the response.
+            while chunks.blocking_recv().flatten().is_some() {}
             return Ok(false);
         };
-        let taken = loop {
-            match pieces.blocking_recv() {
+        let result = loop {
+            match chunks.blocking_recv() {
                 Some(Some(bytes)) => match receiving.input(&bytes) {
                     Ok(()) => {}
                     Err(error) => break Err(self.refused(&error)),
                 },
                 Some(None) => break Ok(()),
-                None => break Err("given up".to_owned().into()),
+                None => break Err("transfer aborted".to_owned().into()),
             }
         };
-        if let Err(why) = taken {
-            let gone = receiving.give_up();
-            gone.map_err(|error| self.refused(&error))?;
-            return Err(why);
+        if let Err(rejection) = result {
+            let cleanup = receiving.give_up();
+            cleanup.map_err(|error| self.refused(&error))?;
+            return Err(rejection);
         }
         let state = receiving.finish(self.local);
         self.install(state.map_err(|error| self.refused(&error))?, message)
@@ -103,7 +101,7 @@ impl TakeSnapshot for Receiver {
 }
 
 impl Receiver {
-    /// Makes a state durable and gives it to the machines. False when it is not needed any more.
+    /// Returns false if the snapshot is no longer needed.
     fn install(
         &self,
         mut state: Apply,
@@ -125,22 +123,22 @@ impl Receiver {
         Ok(true)
     }
 
-    /// Why a snapshot was not taken; the member ends when it is for its own disk.
+    /// Converts the error into a rejection, and stops the member if the local disk failed.
     fn refused(&self, error: &checkpoint::ReceiveError) -> SnapshotRejection {
         let text = with_causes(error);
         if error.is_no_room() {
             return SnapshotRejection::NoSpace(text);
         }
         if error.is_of_own_disk() {
-            // What the disk holds is not known any more.
-            error!(error = text, "a snapshot could not be written");
+            // The disk's contents are now unknown.
+            error!(error = text, "cannot write the received snapshot to disk");
             self.member.disk_failed(text.clone());
         }
         SnapshotRejection::Refused(text)
     }
 }
 
-/// The database of an official leader before 3.6 may name members that are long gone.
+/// The database of an etcd leader older than 3.6 may list members that were removed long ago.
 fn correct_members(state: &mut Apply, message: &raftpb::Message) {
     let Some(snapshot) = &message.snapshot else {
         return;
@@ -155,7 +153,6 @@ fn correct_members(state: &mut Apply, message: &raftpb::Message) {
     }
 }
 
-/// The entry at which the state stands that comes with a message.
 fn entry_of(message: &raftpb::Message) -> LogIndex {
     let snapshot = message.snapshot.as_ref();
     let metadata = snapshot.and_then(|snapshot| snapshot.metadata.as_ref());

@@ -1,4 +1,4 @@
-//! Changes of the membership, with the checks that come before they are proposed.
+//! Validates and proposes membership changes.
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/server.go` (`mayAddMember`, `mayRemoveMember`, `mayPromoteMember`,
 //! `PromoteMember`), `server/etcdserver/cluster_util.go` and `util.go` (`isConnectedFullySince`,
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use kvorum_member::apply::{RequestError, Response};
 use kvorum_member::cluster::identity::added_member_id;
-use kvorum_member::cluster::{self, Change, Member as RosterMember, Roster};
+use kvorum_member::cluster::{self, Change, Member as ClusterMember, Roster};
 use kvorum_member::consensus::PeerProgress;
 use kvorum_proto::etcdserverpb;
 use kvorum_proto::ids::MemberId;
@@ -20,30 +20,28 @@ use super::Member;
 use crate::peer::ask;
 use kvorum_config::Url;
 
-/// How long all members must have been reached before the membership may change.
+/// How long a peer must have been reachable to count as healthy.
 /// Source: etcd v3.7.1 `server/etcdserver/server.go`, `HealthInterval`.
 const HEALTHY_FOR: Duration = Duration::from_secs(5);
 
-/// A learner is in sync when it has this share of what the leader has, in percent.
+/// A learner is in sync once its match index reaches this percentage of the leader's.
 /// Source: etcd v3.7.1 `server/etcdserver/server.go`, `readyPercentThreshold`.
 const READY_PERCENT: u128 = 90;
 
-/// Pause before the leader is looked for again.
 const LEADER_RETRY: Duration = Duration::from_millis(50);
 
-/// Time for the leader to answer a question that is passed on.
 const PASS_ON_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The members after a change.
 pub(crate) type Members = Vec<etcdserverpb::Member>;
 
-/// Reads the peer URLs of a request, each in the form in which it goes into the log.
+/// Validates a request's peer URLs and normalizes them for the log.
 ///
-/// Nothing may get there that cannot be dialed: a voter that nobody reaches costs the cluster its quorum, and official
-/// members end when they apply a URL that they cannot read.
+/// An undialable URL must never reach the log: an unreachable voter can cost the cluster its quorum, and etcd
+/// members crash when they apply a URL that they cannot parse.
 ///
 /// # Errors
-/// `MemberBadUrls`, also when there is none.
+/// `MemberBadUrls` if a URL is invalid or the list is empty.
 pub fn check_urls(urls: &[String]) -> Result<Vec<String>, RequestError> {
     let read = |url: &String| {
         let url = Url::parse_member(url).map_err(|error| {
@@ -58,10 +56,10 @@ pub fn check_urls(urls: &[String]) -> Result<Vec<String>, RequestError> {
     urls.iter().map(read).collect()
 }
 
-/// Adds a member, which begins as a learner or with a vote at once: the new member and all members.
+/// Adds a learner or voter. Returns the new member and the updated member list.
 ///
 /// # Errors
-/// What the checks or the log say against it.
+/// The change was rejected, or the proposal failed.
 pub async fn add(
     member: &Member,
     urls: Vec<String>,
@@ -72,13 +70,13 @@ pub async fn add(
     let mut sorted = urls;
     sorted.sort();
     let view = member.read_view();
-    let roster = &view.cluster.roster;
-    let id = unused_id(roster, &sorted, seconds);
-    let added = RosterMember::new(id, sorted, is_learner);
+    let membership = &view.cluster.roster;
+    let id = unused_id(membership, &sorted, seconds);
+    let added = ClusterMember::new(id, sorted, is_learner);
     if is_learner {
-        roster.check_learners(member.settings().learners_max)?;
+        membership.check_learners(member.settings().learners_max)?;
     }
-    may_add(member, roster, is_learner)?;
+    may_add(member, membership, is_learner)?;
     match member.propose_change(Change::Add(added)).await? {
         Response::MemberAdd { member, members } => Ok((member, members)),
         other => Err(unexpected(&other)),
@@ -87,24 +85,24 @@ pub async fn add(
 
 /// Returns an ID that no removed member had. IDs are hashes of the URLs and the time in seconds, so a script that replaces a
 /// member twice within a second would get the same ID again. etcd answers `member not found` then.
-fn unused_id(roster: &Roster, urls: &[String], seconds: i64) -> MemberId {
+fn unused_id(membership: &Roster, urls: &[String], seconds: i64) -> MemberId {
     let ids = (seconds..).map(|seconds| added_member_id(urls, seconds));
-    let mut unused = ids.filter(|id| roster.removed().all(|removed| removed != *id));
+    let mut unused = ids.filter(|id| membership.removed().all(|removed| removed != *id));
     unused
         .next()
-        .expect("fewer members were removed than there are seconds")
+        .expect("the set of removed ids is finite")
 }
 
-fn may_add(member: &Member, roster: &Roster, is_learner: bool) -> Result<(), RequestError> {
+fn may_add(member: &Member, membership: &Roster, is_learner: bool) -> Result<(), RequestError> {
     if !member.settings().strict_reconfig_check {
         return Ok(());
     }
-    if !is_learner && !cluster::ready_to_add_voter(roster) {
+    if !is_learner && !cluster::ready_to_add_voter(membership) {
         warn!("rejecting member add request; not enough healthy members");
         return Err(RequestError::MemberNotEnoughStarted);
     }
-    let with_new = roster.voters().count() + 1;
-    if connected(member, roster) < with_new / 2 + 1 && with_new > 2 {
+    let with_new = membership.voters().count() + 1;
+    if connected(member, membership) < with_new / 2 + 1 && with_new > 2 {
         warn!(
             "rejecting member add request; local member has not been connected to all peers, reconfigure breaks active quorum"
         );
@@ -113,45 +111,45 @@ fn may_add(member: &Member, roster: &Roster, is_learner: bool) -> Result<(), Req
     Ok(())
 }
 
-/// How many voters were reached for long enough, this member among them.
-fn connected(member: &Member, roster: &Roster) -> usize {
+/// Counts this member and the voters that have been reachable for at least `HEALTH_INTERVAL`.
+fn connected(member: &Member, membership: &Roster) -> usize {
     let local = member.identity().member;
     let since = Instant::now().checked_sub(HEALTHY_FOR);
-    let reached = |id: MemberId| {
+    let is_healthy = |id: MemberId| {
         let active = member.links().and_then(|links| links.active_since(id));
         active.is_some_and(|active| since.is_some_and(|since| active <= since))
     };
-    let voters = roster.voters().map(RosterMember::id);
-    voters.filter(|id| *id == local || reached(*id)).count()
+    let voters = membership.voters().map(ClusterMember::id);
+    voters.filter(|id| *id == local || is_healthy(*id)).count()
 }
 
 /// Removes a member.
 ///
 /// # Errors
-/// What the checks or the log say against it.
+/// The change was rejected, or the proposal failed.
 pub async fn remove(member: &Member, id: MemberId) -> Result<Members, RequestError> {
     let view = member.read_view();
     may_remove(member, &view.cluster.roster, id)?;
     members(member.propose_change(Change::Remove(id)).await?)
 }
 
-fn may_remove(member: &Member, roster: &Roster, id: MemberId) -> Result<(), RequestError> {
-    let is_voter = roster.member(id).is_some_and(|found| !found.is_learner);
+fn may_remove(member: &Member, membership: &Roster, id: MemberId) -> Result<(), RequestError> {
+    let is_voter = membership.member(id).is_some_and(|found| !found.is_learner);
     if !member.settings().strict_reconfig_check || !is_voter {
         return Ok(());
     }
-    if !cluster::ready_to_remove_voter(roster, id) {
+    if !cluster::ready_to_remove_voter(membership, id) {
         warn!("requested-member-remove-id" = %id, "rejecting member remove request; not enough healthy members");
         return Err(RequestError::MemberNotEnoughStarted);
     }
     let local = member.identity().member;
-    let reached = member.links().and_then(|links| links.active_since(id));
-    if reached.is_none() && id != local {
-        // It is down already: without it the quorum is only easier to reach.
+    let active_since = member.links().and_then(|links| links.active_since(id));
+    if active_since.is_none() && id != local {
+        // Removing a member that is already down cannot hurt the quorum.
         return Ok(());
     }
-    let voters = roster.voters().count();
-    let active = connected(member, roster);
+    let voters = membership.voters().count();
+    let active = connected(member, membership);
     if active.saturating_sub(1) < 1 + voters.saturating_sub(1) / 2 && voters > 1 {
         warn!("requested-member-remove" = %id, "rejecting member remove request; local member has not been connected to all peers, reconfigure breaks active quorum");
         return Err(RequestError::Unhealthy);
@@ -159,23 +157,24 @@ fn may_remove(member: &Member, roster: &Roster, id: MemberId) -> Result<(), Requ
     Ok(())
 }
 
-/// Gives a member other peer addresses.
+/// Changes a member's peer URLs.
 ///
 /// # Errors
-/// What the log says against it.
+/// The change was rejected, or the proposal failed.
 pub async fn update(
     member: &Member,
     id: MemberId,
     urls: Vec<String>,
 ) -> Result<Members, RequestError> {
-    let updated = RosterMember::new(id, urls, false);
+    let updated = ClusterMember::new(id, urls, false);
     members(member.propose_change(Change::Update(updated)).await?)
 }
 
-/// Gives a learner a vote. Only the leader knows whether it is in sync, so the request is passed on to it.
+/// Promotes a learner to voter. Followers forward the request, because only the leader knows whether it is in
+/// sync.
 ///
 /// # Errors
-/// What the checks or the log say against it.
+/// The change was rejected, or the proposal failed.
 pub async fn promote(
     member: &Member,
     id: MemberId,
@@ -203,7 +202,7 @@ fn count_promotion(member: &Member, outcome: &Result<Members, RequestError>) {
     }
 }
 
-/// Gives a learner a vote, if this member leads, on this member's own account.
+/// Promotes a learner if this member is the leader, and records the outcome.
 ///
 /// # Errors
 /// As for [`promote_here`].
@@ -216,15 +215,15 @@ pub(crate) async fn promote_counted(
     outcome
 }
 
-/// Gives a learner a vote, if this member leads.
+/// Promotes a learner if this member is the leader.
 ///
 /// # Errors
-/// `NotLeader`, and what the checks or the log say against it.
+/// This member is not the leader, the change was rejected, or the proposal failed.
 pub(crate) async fn promote_here(member: &Member, id: MemberId) -> Result<Members, RequestError> {
     check_in_sync(&progress(member).await?, member.identity().member, id)?;
     let view = member.read_view();
-    let roster = &view.cluster.roster;
-    if member.settings().strict_reconfig_check && !cluster::ready_to_promote(roster, id) {
+    let membership = &view.cluster.roster;
+    if member.settings().strict_reconfig_check && !cluster::ready_to_promote(membership, id) {
         warn!("requested-member-promote-id" = %id, "rejecting member promote request; not enough healthy members");
         return Err(RequestError::MemberNotEnoughStarted);
     }
@@ -239,25 +238,25 @@ async fn promote_there(
     token: Option<&[u8]>,
 ) -> Result<Members, RequestError> {
     let dialer = member.dialer();
-    let passed_on = async {
+    let attempts = async {
         loop {
             for url in leader_urls(member) {
                 if let Some(outcome) = ask::promote(&dialer, &url, id, token, PASS_ON_TIMEOUT).await
                 {
                     let members = outcome?;
-                    return Ok(members.iter().map(RosterMember::to_wire).collect());
+                    return Ok(members.iter().map(ClusterMember::to_wire).collect());
                 }
             }
-            // The leader may be another one by now.
+            // The leader may have changed.
             sleep(LEADER_RETRY).await;
         }
     };
-    timeout(member.settings().request_timeout, passed_on)
+    timeout(member.settings().request_timeout, attempts)
         .await
         .unwrap_or(Err(RequestError::Timeout))
 }
 
-/// Where the leader's peers reach it; empty while there is none.
+/// Returns the leader's peer URLs, or an empty list if there is no leader.
 pub(crate) fn leader_urls(member: &Member) -> Vec<String> {
     let view = member.read_view();
     let leader = view.cluster.roster.member(member.leader());
@@ -266,10 +265,10 @@ pub(crate) fn leader_urls(member: &Member) -> Vec<String> {
         .unwrap_or_default()
 }
 
-/// How far each member is, as the leader knows.
+/// Returns each member's replication progress.
 ///
 /// # Errors
-/// `NotLeader` on any other member.
+/// `NotLeader` unless this member is the leader.
 pub(crate) async fn progress(member: &Member) -> Result<Vec<PeerProgress>, RequestError> {
     let (sender, receiver) = oneshot::channel();
     member.inspect(move |core, _| _ = sender.send(core.progress()));
@@ -280,7 +279,6 @@ pub(crate) async fn progress(member: &Member) -> Result<Vec<PeerProgress>, Reque
     Ok(progress)
 }
 
-/// Whether a learner has nearly all that the leader has.
 pub(crate) fn check_in_sync(
     progress: &[PeerProgress],
     leader: MemberId,
@@ -290,9 +288,9 @@ pub(crate) fn check_in_sync(
         let found = progress.iter().find(|peer| peer.member == id);
         found.map(|peer| u128::from(peer.matched.0))
     };
-    let has = matched(learner).ok_or(RequestError::MemberNotFound)?;
-    let all = matched(leader).unwrap_or_default();
-    if has * 100 < all * READY_PERCENT {
+    let learner_index = matched(learner).ok_or(RequestError::MemberNotFound)?;
+    let leader_index = matched(leader).unwrap_or_default();
+    if learner_index * 100 < leader_index * READY_PERCENT {
         return Err(RequestError::LearnerNotReady);
     }
     Ok(())
@@ -305,11 +303,11 @@ fn members(response: Response) -> Result<Members, RequestError> {
     }
 }
 
-/// A change is answered with members; anything else would be a fault of ours.
+/// Any response other than a member list indicates a bug.
 fn unexpected(response: &Response) -> RequestError {
     warn!(
         ?response,
-        "a membership change was answered with something else"
+        "unexpected response type for a membership change"
     );
     RequestError::UnknownMethod
 }
@@ -327,10 +325,10 @@ mod tests {
     #[test]
     fn member_that_is_replaced_twice_in_a_second_gets_another_id() {
         let urls = ["http://a:1".to_owned()];
-        let mut roster = Roster::new();
-        let first = unused_id(&roster, &urls, 7);
-        roster.apply(Change::Remove(first));
-        let second = unused_id(&roster, &urls, 7);
+        let mut membership = Roster::new();
+        let first = unused_id(&membership, &urls, 7);
+        membership.apply(Change::Remove(first));
+        let second = unused_id(&membership, &urls, 7);
         assert_ne!(first, second);
         assert_eq!(second, added_member_id(&urls, 8));
     }
@@ -341,9 +339,9 @@ mod tests {
             let urls: Vec<String> = urls.iter().map(|url| (*url).to_owned()).collect();
             check_urls(&urls)
         };
-        let tidied = check(&["HTTP://b:1/", " https://[::1]:2"]);
+        let normalized = check(&["HTTP://b:1/", " https://[::1]:2"]);
         assert_eq!(
-            tidied,
+            normalized,
             Ok(vec!["http://b:1".to_owned(), "https://[::1]:2".to_owned()])
         );
         for urls in [

@@ -1,7 +1,7 @@
-//! Numbers for requests that no other request of the cluster has.
+//! Generates request ids that are unique within the cluster.
 //!
-//! The upper two bytes come from the member, the next five from the time of the start in milliseconds, and the rest
-//! counts up. So neither another member nor an earlier run of this one gives the same number.
+//! The upper two bytes come from the member id, the next five from the start time in milliseconds, and the
+//! rest is a counter. Ids therefore differ between members and between runs.
 //! Source: etcd v3.7.1 `pkg/idutil/id.go`, `Generator`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +9,6 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use kvorum_proto::ids::{LeaseId, MemberId, RequestId};
 
-/// Hands out request ids, from any thread.
 #[derive(Debug)]
 pub(super) struct RequestIds {
     member_part: u64,
@@ -31,7 +30,7 @@ impl RequestIds {
         }
     }
 
-    /// The id that comes next; all later ones are greater.
+    /// Returns the next id without consuming it. All later ids are greater.
     pub(super) fn first(&self) -> RequestId {
         let count = self.count.load(Ordering::Relaxed) + 1;
         RequestId(self.member_part | (count & ((1 << MEMBER_SHIFT) - 1)))
@@ -43,7 +42,7 @@ impl RequestIds {
         RequestId(self.member_part | (count & ((1 << MEMBER_SHIFT) - 1)))
     }
 
-    /// An id for a lease whose client left the choice to the server: positive and never 0.
+    /// Generates a strictly positive lease id.
     pub(super) fn next_lease(&self) -> LeaseId {
         LeaseId((self.next().0 & (u64::MAX >> 1)) as i64)
     }
@@ -60,9 +59,9 @@ mod tests {
     #[test]
     fn ids_are_unique_and_carry_the_member() {
         let ids = RequestIds::new(MemberId(0x8e9e_05c5_2164_694d));
-        let drawn: BTreeSet<u64> = (0..1000).map(|_| ids.next().0).collect();
-        assert_eq!(drawn.len(), 1000);
-        assert!(drawn.iter().all(|id| id >> 48 == 0x694d));
+        let generated: BTreeSet<u64> = (0..1000).map(|_| ids.next().0).collect();
+        assert_eq!(generated.len(), 1000);
+        assert!(generated.iter().all(|id| id >> 48 == 0x694d));
         assert!((0..1000).all(|_| ids.next_lease().0 > 0));
     }
 }

@@ -1,4 +1,4 @@
-//! Starting the threads of a member and ending them.
+//! Starts and stops a member's threads.
 
 mod first_start;
 mod histories;
@@ -31,11 +31,11 @@ use crate::peer::{Dialer, Links, Local};
 use kvorum_metrics::Metrics;
 use kvorum_transport::HttpHandler;
 
-/// The ids that requests of this run will have; made before the machines, which must know the first.
+/// The request id generator for this run. Created before the state machines, which need its first id.
 pub struct Requests(RequestIds);
 
 impl Requests {
-    /// For a member whose run begins now.
+    /// Seeds the generator from the member id and the current time.
     #[must_use]
     pub fn new(member: MemberId) -> Self {
         Self(RequestIds::new(member))
@@ -48,39 +48,39 @@ impl Requests {
     }
 }
 
-/// What a member is started with beside its machines.
+/// Settings and shared services needed to start a member.
 pub struct Start {
-    /// Times of the core thread.
+    /// Core thread settings.
     pub settings: Settings,
-    /// The watch hub's part.
+    /// Watch hub settings.
     pub watch: watch::Config,
-    /// What services ask about.
+    /// Request and membership settings.
     pub member: MemberSettings,
     /// Identifies callers.
     pub authenticator: Arc<Authenticator>,
-    /// What the links to peers need.
+    /// Peer link settings.
     pub peers: PeerSettings,
-    /// Time between two rounds in which all files of the state are read again; zero for never.
+    /// Interval between scrubs of the checkpoint files. Zero disables scrubbing.
     pub scrub_pause: Duration,
-    /// Where everything is counted.
+    /// The process's metrics.
     pub metrics: Arc<Metrics>,
 }
 
-/// What the links to peers need.
+/// Settings for the links to peers.
 pub struct PeerSettings {
-    /// Where this member says that peers reach it.
+    /// This member's advertised peer URLs.
     pub urls: Vec<String>,
     /// Where snapshots are received.
     pub state_directory: PathBuf,
-    /// How other members are called.
+    /// Opens connections to peers.
     pub dialer: Dialer,
     /// `--raft-read-timeout`.
     pub read_timeout: Duration,
-    /// Where the tasks of the links run.
+    /// Runs the links' tasks.
     pub runtime: tokio::runtime::Handle,
 }
 
-/// A member whose threads run.
+/// A started member and its threads.
 pub struct Running {
     /// The handle for the services.
     pub member: Member,
@@ -90,115 +90,115 @@ pub struct Running {
 }
 
 impl Running {
-    /// Starts the threads around the machines.
+    /// Starts the member's threads.
     ///
     /// # Errors
     ///
-    /// When the operating system gives no thread.
-    pub fn start(booted: Booted, requests: Requests, start: Start) -> io::Result<Self> {
+    /// If a thread cannot be spawned.
+    pub fn start(bootstrapped: Booted, request_ids: Requests, options: Start) -> io::Result<Self> {
         let Booted {
             mut core,
             identity,
-            introduced,
+            introduced: initial_peers,
             first_start,
             executor,
             background,
             state,
-        } = booted;
-        let compares = core.await_histories();
+        } = bootstrapped;
+        let must_compare_histories = core.await_histories();
         let clock = Clock::start();
         let queue = Arc::new(CommandQueue::default());
         let (watch, watchers) = watch_thread::door();
         let view = core.apply().read_view();
         let revision = view.keys.current_revision();
-        let watch_thread = watchers.start(start.watch, &view, clock, Arc::clone(&start.metrics))?;
-        let disks = DiskThreads::start(executor, background, &queue, &start.metrics)?;
+        let watch_thread = watchers.start(options.watch, &view, clock, Arc::clone(&options.metrics))?;
+        let wal_threads = DiskThreads::start(executor, background, &queue, &options.metrics)?;
         let receiving = state.clone();
-        let latency = disks.load().latency().clone();
-        let state = StateThreads::start(state, disks.load(), &queue, &start.metrics)?;
+        let latency = wal_threads.load().latency().clone();
+        let state = StateThreads::start(state, wal_threads.load(), &queue, &options.metrics)?;
         let local = apply::Local {
             member: identity.member,
-            first_request: requests.first(),
+            first_request: request_ids.first(),
         };
         let published =
-            PublishedState::new(identity, view, watch, start.authenticator, start.metrics);
+            PublishedState::new(identity, view, watch, options.authenticator, options.metrics);
         let published = Arc::new(published);
-        let runtime = start.peers.runtime;
+        let runtime = options.peers.runtime;
         let workers = runtime.metrics().num_workers();
-        let door = Arc::new(Door::new(Arc::clone(&queue), workers));
+        let driver = Arc::new(Door::new(Arc::clone(&queue), workers));
         let member = Member::new(
             Arc::clone(&published),
             Arc::clone(&queue),
-            Arc::clone(&door),
-            requests.0,
-            start.member,
+            Arc::clone(&driver),
+            request_ids.0,
+            options.member,
         );
-        if start.scrub_pause > Duration::ZERO {
+        if options.scrub_pause > Duration::ZERO {
             let scrubber = Scrubber {
                 member: member.clone(),
-                directory: start.peers.state_directory.clone(),
+                directory: options.peers.state_directory.clone(),
                 latency: latency.clone(),
-                pause: start.scrub_pause,
+                pause: options.scrub_pause,
             };
             scrubber.start()?;
         }
-        let receiver = Receiver {
+        let installer = Receiver {
             member: member.clone(),
             local,
             executor: receiving,
-            directory: start.peers.state_directory,
+            directory: options.peers.state_directory,
         };
         let local = Local {
             published: Arc::clone(&published),
             queue: Arc::clone(&queue),
             identity,
-            peer_urls: start.peers.urls,
-            dialer: start.peers.dialer,
-            read_timeout: start.peers.read_timeout,
-            snapshots: Some(Arc::new(receiver)),
+            peer_urls: options.peers.urls,
+            dialer: options.peers.dialer,
+            read_timeout: options.peers.read_timeout,
+            snapshots: Some(Arc::new(installer)),
             latency,
             runtime: runtime.clone(),
         };
-        let links = Links::start(local, introduced);
+        let links = Links::start(local, initial_peers);
         member.set_links(links.clone());
         let (sender, commands) = channel();
         queue.open(sender);
-        let (tell, ended) = oneshot::channel();
+        let (stop_sender, stop_reason) = oneshot::channel();
         let thread = CoreThread::new(
             core,
             (published, queue),
             links.clone(),
             clock,
-            start.settings,
-            (disks, state),
+            options.settings,
+            (wal_threads, state),
         );
         let core_thread = std::thread::Builder::new()
             .name("core".to_owned())
             .spawn(move || {
-                let reason = door.run(thread, &commands);
-                let _ = tell.send(reason);
+                let reason = driver.run(thread, &commands);
+                let _ = stop_sender.send(reason);
             })?;
         if let Some(own) = first_start {
             runtime.spawn(first_start::ask_peers(member.clone(), own, revision));
         }
-        if compares {
+        if must_compare_histories {
             runtime.spawn(histories::compare(member.clone()));
         }
         Ok(Self {
             member,
             links,
-            ended,
+            ended: stop_reason,
             threads: vec![core_thread, watch_thread],
         })
     }
 
-    /// Waits until the member ends by itself.
+    /// Waits until the core thread stops.
     pub async fn ended(&mut self) -> StopReason {
-        let lost = || StopReason::Broken("the core thread is gone".to_owned());
+        let lost = || StopReason::Broken("the core thread exited unexpectedly".to_owned());
         (&mut self.ended).await.unwrap_or_else(|_| lost())
     }
 
-    /// Answers the requests of peers; `common` answers those that clients may send, too.
+    /// Creates the peer port's handler. `common` handles the paths shared with the client port.
     pub fn peer_port(&self, common: Arc<dyn HttpHandler>) -> PeerPort {
         PeerPort::new(self.member.clone(), self.links.clone(), common)
     }
@@ -213,7 +213,7 @@ impl Running {
         self.member.stop();
         self.close_links();
         for thread in self.threads {
-            // A thread that panicked has written why.
+            // The panic hook has already logged any panic.
             let _ = thread.join();
         }
     }

@@ -1,7 +1,7 @@
-//! Reads the state's files again, slowly, to find damage before a client or the next start does.
+//! Slowly re-reads the checkpoint files to detect damage before a client or a restart hits it.
 //!
-//! A damaged segment ends the process with file and offset: what it holds cannot be served, and the other members
-//! have it. A damaged manifest is written anew, because everything in it is in memory, too.
+//! A damaged segment stops the process with its file and offset: its data cannot be served, and the peers
+//! have a copy. A damaged manifest is rewritten from memory.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,28 +18,26 @@ use super::pace::{Latency, Pace};
 use super::priority::lower_priority;
 use kvorum_logging::with_causes;
 
-/// How much is read in one step.
 const STEP_BYTES: usize = 256 << 10;
-/// Bytes per second at most; fewer when clients would notice. 1 TB takes a day and a half.
+/// At this rate, 1 TB takes a day and a half. The throttle lowers it if WAL writes slow down.
 const BYTES_PER_SECOND_MAX: u64 = 8 << 20;
-/// No single sleep is longer, so that the thread sees when the member stops.
+/// Bounds how long the thread takes to notice a shutdown.
 const SLEEP_MAX: Duration = Duration::from_millis(500);
 
-/// A scrub over the files of one member.
 pub(super) struct Scrubber {
     pub(super) member: Member,
     pub(super) directory: PathBuf,
     pub(super) latency: Latency,
-    /// Time between two rounds.
+    /// Time between scrubs.
     pub(super) pause: Duration,
 }
 
 impl Scrubber {
-    /// Starts the thread. Nobody waits for it at the end of the process.
+    /// Starts the thread, which is not joined at exit.
     ///
     /// # Errors
     ///
-    /// When the operating system gives no thread.
+    /// If the thread cannot be spawned.
     pub(super) fn start(self) -> std::io::Result<()> {
         std::thread::Builder::new()
             .name("scrub".to_owned())
@@ -55,9 +53,9 @@ impl Scrubber {
         let metrics = Arc::clone(self.member.shared_metrics());
         self.sleep(self.pause);
         while !self.member.is_stopping() {
-            let work = self.latency.disturb();
+            let io_guard = self.latency.disturb();
             let step = scrub.step(&self.member.view(), STEP_BYTES);
-            drop(work);
+            drop(io_guard);
             match step {
                 Ok(step) if step.is_round => {
                     self.check_manifest(&directory);
@@ -66,7 +64,7 @@ impl Scrubber {
                     metrics
                         .scrub_last
                         .set(now.unwrap_or_default().as_secs() as f64);
-                    debug!("read all files of the state again");
+                    debug!("finished scrubbing the checkpoint files");
                     self.sleep(self.pause);
                 }
                 Ok(step) => {
@@ -76,7 +74,7 @@ impl Scrubber {
                 Err(damage) => {
                     metrics.scrub_damages.increment();
                     let damage = with_causes(&directory.damaged(damage));
-                    error!(damage, "a file of the state is damaged");
+                    error!(damage, "a checkpoint file is damaged");
                     return self.member.disk_failed(damage);
                 }
             }
@@ -87,17 +85,17 @@ impl Scrubber {
         if let Err(damage) = directory.manifest() {
             self.member.metrics().scrub_damages.increment();
             let damage = with_causes(&damage);
-            error!(damage, "the manifest is damaged: it is written anew");
+            error!(damage, "the manifest is damaged; rewriting it");
             self.member.tell_machines(core::Input::Checkpoint);
         }
     }
 
     fn sleep(&self, time: Duration) {
-        let mut left = time;
-        while left > Duration::ZERO && !self.member.is_stopping() {
-            let now = left.min(SLEEP_MAX);
-            std::thread::sleep(now);
-            left -= now;
+        let mut remaining = time;
+        while remaining > Duration::ZERO && !self.member.is_stopping() {
+            let step = remaining.min(SLEEP_MAX);
+            std::thread::sleep(step);
+            remaining -= step;
         }
     }
 }

@@ -1,32 +1,29 @@
-//! When the steps of a compaction are done: in slices so short that a request behind one hardly notices, with pauses
-//! between them in which requests have the machines for themselves.
+//! Paces compaction in slices short enough that a queued request barely notices, with pauses between them.
 //!
-//! What the operator allows (`--compaction-batch-limit` records, then `--compaction-sleep-interval`) is divided: a slice
-//! of a tenth of the records has a tenth of the pause behind it. etcd looks at each record once in a compaction, hashes
-//! it and decides; here that is up to three slices, of which only the last one removes something. The others take a
-//! fraction of its time, and so does the pause behind them.
+//! The configured step (`--compaction-batch-limit` records, then `--compaction-sleep-interval`) is split
+//! proportionally: a tenth of the records is followed by a tenth of the pause. etcd visits each record once.
+//! We take up to three passes, of which only the last removes anything. The others are much faster, so they
+//! get a shorter pause.
 
 use std::time::Duration;
 
 use kvorum_proto::ids::Moment;
 
-/// Records that a slice visits: some microseconds each, since every one that is removed lies somewhere else in the index.
+/// Each removal takes a few microseconds, because it is a random access to the index.
 const SLICE_RECORDS: usize = 100;
 
-/// Parts of the pause behind a slice, of which one is enough where nothing was removed.
+/// Shortens the pause after a slice that removed nothing.
 const LOOK_PARTS: u32 = 4;
 
-/// The slices of compactions, one after the other.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Slices {
     records: usize,
-    /// Behind a slice that removes something.
+    /// The pause after a slice that removed records.
     pause: Duration,
     next: Moment,
 }
 
 impl Slices {
-    /// Of steps of so many records with a pause behind each.
     pub(super) fn new(step_records: usize, pause: Duration) -> Self {
         let slices = step_records.div_ceil(SLICE_RECORDS).max(1);
         let slices = u32::try_from(slices).unwrap_or(u32::MAX);
@@ -37,20 +34,17 @@ impl Slices {
         }
     }
 
-    /// Records that a slice visits.
     pub(super) fn records(&self) -> usize {
         self.records
     }
 
-    /// No slice begins before this.
     pub(super) fn next(&self) -> Moment {
         self.next
     }
 
-    /// A slice is over, and removed so many records.
-    pub(super) fn done(&mut self, now: Moment, removed: u64) {
-        let parts = if removed == 0 { LOOK_PARTS } else { 1 };
-        self.next = now + self.pause / parts;
+    pub(super) fn done(&mut self, now: Moment, removed_records: u64) {
+        let divisor = if removed_records == 0 { LOOK_PARTS } else { 1 };
+        self.next = now + self.pause / divisor;
     }
 }
 

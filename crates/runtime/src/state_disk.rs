@@ -1,11 +1,11 @@
-//! The threads that bring the state into files.
+//! The threads that write checkpoints and merge segments.
 //!
-//! One writes what a checkpoint waits for, the other copies segments, for which nothing waits. Both write in small
-//! steps and let the log go first: its groups are what clients wait for, and they share a disk. The copier goes as fast
-//! as these groups do not notice ([`Pace`]). When puts fill the memory faster than that, the state goes as fast as it
-//! can: applying stops where too much of it waits. A job that fails ends the process; one that finds no free inode
-//! waits for one, since the log has what it would write. At the end of the process both are left where they are: a file that no
-//! manifest lists is no part of the state.
+//! Both write in small steps and yield to the WAL, which shares the disk and which clients wait for. Merges
+//! are throttled by WAL latency ([`Pace`]). If checkpoint jobs pile up they run unthrottled, because apply
+//! stalls when too much data is unwritten.
+//!
+//! A failed job stops the process. A job that finds no free inode waits instead, since its data is safe in
+//! the WAL. Neither thread is joined at exit: a file that no manifest lists is not part of the checkpoint.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,39 +27,37 @@ use super::priority::lower_priority;
 use kvorum_logging::with_causes;
 use kvorum_metrics::Metrics;
 
-/// Bytes per second that a checkpoint may write while the log has work for the disk and no other job of the state
-/// waits.
+/// Applies while the WAL is busy and no other checkpoint job is waiting.
 const STATE_BYTES_PER_SECOND: u64 = 128 << 20;
-/// Bytes per second that the copier may write at most.
 const COPIER_BYTES_PER_SECOND_MAX: u64 = 128 << 20;
-/// What a step of the copier counts for that wrote nothing: it looked at some rows.
+/// Charged for a merge step that only scanned rows.
 const LOOK_BYTES: usize = 16 << 10;
-/// Pause before a job tries again to create a file.
 const FULL_PAUSE: Duration = Duration::from_millis(100);
 
 /// Sends jobs to the thread of their lane.
 pub(super) struct StateThreads {
     state: Sender<Job>,
-    /// Jobs of the state that were handed over and are not done.
+    /// Number of checkpoint jobs queued or running.
     unfinished: Arc<AtomicUsize>,
     copier: Sender<Job>,
     free: Sender<Freed>,
 }
 
 impl StateThreads {
-    /// Starts both threads. What they finish arrives as [`Command::StateDone`]; a failure as [`Command::Failed`].
+    /// Starts the threads. They report completions as [`Command::StateDone`] and errors as
+    /// [`Command::Failed`].
     pub(super) fn start<V: Vfs>(
         executor: Executor<V>,
         load: &Load,
-        done: &Arc<CommandQueue>,
+        completions: &Arc<CommandQueue>,
         metrics: &Arc<Metrics>,
     ) -> std::io::Result<Self> {
-        let (state, jobs) = channel();
+        let (checkpoint_jobs, jobs) = channel();
         let unfinished = Arc::new(AtomicUsize::new(0));
         let (busy, waiting) = (load.clone(), Arc::clone(&unfinished));
-        let mut seen = 0;
+        let mut last_completed = 0;
         let pace = move |bytes| {
-            if busy.is_busy(&mut seen) && waiting.load(Ordering::Relaxed) <= 1 {
+            if busy.is_busy(&mut last_completed) && waiting.load(Ordering::Relaxed) <= 1 {
                 std::thread::sleep(time_for(bytes as u64, STATE_BYTES_PER_SECOND));
             }
         };
@@ -69,23 +67,23 @@ impl StateThreads {
         let commits = Arc::clone(metrics);
         let run = move |job, queue: &mut Queue| {
             let commits = is_commit(&job).then_some(&commits.backend_commit);
-            let begun = Instant::now();
+            let started = Instant::now();
             let result = run(job, queue);
             if let Some(commits) = commits {
-                commits.observe_duration(begun.elapsed());
+                commits.observe_duration(started.elapsed());
             }
             let removals = std::mem::take(&mut queue.removals_done);
             finished.fetch_sub(1 + removals, Ordering::Relaxed);
             result
         };
-        spawn("state", || {}, jobs, run, Arc::clone(done))?;
-        let (copier, jobs) = channel();
-        let mut speed = Pace::new(latency.clone(), COPIER_BYTES_PER_SECOND_MAX);
+        spawn("state", || {}, jobs, run, Arc::clone(completions))?;
+        let (merge_jobs, jobs) = channel();
+        let mut throttle = Pace::new(latency.clone(), COPIER_BYTES_PER_SECOND_MAX);
         let metrics = Arc::clone(metrics);
         let pace = move |bytes: usize| {
-            let pause = speed.pause(bytes.max(LOOK_BYTES) as u64);
+            let pause = throttle.pause(bytes.max(LOOK_BYTES) as u64);
             metrics.copied_bytes.add(bytes as u64);
-            metrics.copier_speed.set(speed.bytes_per_second() as f64);
+            metrics.copier_speed.set(throttle.bytes_per_second() as f64);
             std::thread::sleep(pause);
         };
         spawn(
@@ -93,22 +91,21 @@ impl StateThreads {
             lower_priority,
             jobs,
             runner(executor, latency, pace),
-            Arc::clone(done),
+            Arc::clone(completions),
         )?;
         Ok(Self {
-            state,
+            state: checkpoint_jobs,
             unfinished,
-            copier,
+            copier: merge_jobs,
             free: free_thread()?,
         })
     }
 
-    /// Lets go of memory on a thread where nobody waits.
     pub(super) fn free(&self, freed: Freed) {
         let _ = self.free.send(freed);
     }
 
-    /// Hands a job over. A thread that is gone has reported its failure already.
+    /// Queues a job. Send errors are ignored: a thread that has exited has already reported its failure.
     pub(super) fn submit(&self, job: Job) {
         let lane = match job.lane() {
             Lane::State => {
@@ -121,7 +118,7 @@ impl StateThreads {
     }
 }
 
-/// Whether what was written before counts once this is durable.
+/// Whether this job is the commit point for the files written before it.
 fn is_commit(job: &Job) -> bool {
     matches!(job, Job::Manifest(_) | Job::Adopt)
 }
@@ -137,12 +134,12 @@ fn free_thread() -> std::io::Result<Sender<Freed>> {
     Ok(free)
 }
 
-/// The jobs of one lane, in their order.
+/// The jobs of one lane, in order.
 struct Queue {
     jobs: Receiver<Job>,
-    /// Jobs that were taken out before their turn and have to wait for it.
+    /// Jobs dequeued while looking for removals.
     waiting: VecDeque<Job>,
-    /// Removals that came before their turn, since the last other job.
+    /// Removals run out of order during the current job.
     removals_done: usize,
 }
 
@@ -151,7 +148,7 @@ impl Queue {
         self.waiting.pop_front().or_else(|| self.jobs.recv().ok())
     }
 
-    /// Takes out what only removes files: it needs no space and may come before everything else.
+    /// Removals need no space, so they may overtake other jobs.
     fn take_removals(&mut self) -> Vec<Job> {
         let removes = |job: &Job| matches!(job, Job::Store(StoreJob::Remove(_)));
         let (removals, others): (VecDeque<_>, _) = self
@@ -164,7 +161,7 @@ impl Queue {
     }
 }
 
-/// Slows a job down, and lets it wait while the disk takes no new file.
+/// Throttles a job, and makes it wait while no file can be created.
 struct Patience<'a, V, P> {
     pace: &'a mut P,
     executor: &'a Executor<V>,
@@ -175,7 +172,7 @@ struct Patience<'a, V, P> {
 impl<V: Vfs, P: FnMut(usize)> Progress for Patience<'_, V, P> {
     fn wrote(&mut self, bytes: usize) {
         if std::mem::take(&mut self.is_waiting) {
-            info!("the disk takes new files again: the state is written on");
+            info!("files can be created again; resuming checkpoint writes");
         }
         (self.pace)(bytes);
     }
@@ -185,7 +182,7 @@ impl<V: Vfs, P: FnMut(usize)> Progress for Patience<'_, V, P> {
             let error = with_causes(error);
             warn!(
                 error,
-                "the disk takes no new file: the state is written as soon as it does"
+                "cannot create a file; checkpoint writes are paused until the disk has free space and inodes"
             );
         }
         let removals = self.queue.take_removals();
@@ -193,7 +190,7 @@ impl<V: Vfs, P: FnMut(usize)> Progress for Patience<'_, V, P> {
             std::thread::sleep(FULL_PAUSE);
         }
         self.queue.removals_done += removals.len();
-        // A disk that removes no files fails for good.
+        // Give up if even a removal fails.
         removals
             .into_iter()
             .all(|removal| self.executor.run(removal, |_| ()).is_ok())
@@ -207,26 +204,26 @@ fn runner<V: Vfs, P: FnMut(usize) + Send + 'static>(
 ) -> impl FnMut(Job, &mut Queue) -> Result<Done, StateError> + Send + use<V, P> {
     let latency = latency.clone();
     move |job, queue| {
-        let _work = latency.disturb();
-        let mut patience = Patience {
+        let _io_guard = latency.disturb();
+        let mut progress = Patience {
             pace: &mut pace,
             executor: &executor,
             queue,
             is_waiting: false,
         };
-        executor.run_with(job, &mut patience)
+        executor.run_with(job, &mut progress)
     }
 }
 
 fn spawn(
     name: &str,
-    begin: fn(),
+    init_thread: fn(),
     jobs: Receiver<Job>,
     mut run: impl FnMut(Job, &mut Queue) -> Result<Done, StateError> + Send + 'static,
     done: Arc<CommandQueue>,
 ) -> std::io::Result<()> {
     let run = move || {
-        begin();
+        init_thread();
         let mut queue = Queue {
             jobs,
             waiting: VecDeque::new(),

@@ -1,58 +1,57 @@
-//! Why a proposal was not answered in time, as far as this member can tell.
+//! Guesses why a proposal timed out.
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/server.go` (`parseProposeCtxErr`), `util.go` (`isConnectedToQuorumSince`).
 
 use std::time::{Duration, Instant};
 
 use kvorum_member::apply::RequestError;
-use kvorum_member::cluster::Member as RosterMember;
+use kvorum_member::cluster::Member as ClusterMember;
 use kvorum_proto::ids::MemberId;
 
 use super::PublishedState;
 use super::peer::Links;
 
-/// Says why a proposal that came at `since` has run out of time. `elected` is when the present leader was, if there
-/// was any.
+/// `elected_at` is when the latest leader was elected, if any.
 pub(super) fn reason(
     (published, links): (&PublishedState, &Links),
-    since: Instant,
-    elected: Option<Instant>,
+    received_at: Instant,
+    elected_at: Option<Instant>,
     election_timeout: Duration,
 ) -> RequestError {
-    let reached = |id: MemberId| {
+    let stayed_connected = |id: MemberId| {
         let active = links.active_since(id);
-        active.is_some_and(|active| active < since)
+        active.is_some_and(|active| active < received_at)
     };
     let leader = published.leader();
-    if came_between_leaders(since, elected, election_timeout) {
+    if came_between_leaders(received_at, elected_at, election_timeout) {
         RequestError::TimeoutDueToLeaderFail
     } else if leader == MemberId(0) {
         RequestError::Timeout
     } else if leader == published.identity().member {
         let view = published.read_view();
-        let members = view.cluster.roster.members().map(RosterMember::id);
+        let members = view.cluster.roster.members().map(ClusterMember::id);
         let members: Vec<MemberId> = members.collect();
-        let connected = members.iter().filter(|id| **id == leader || reached(**id));
+        let connected = members.iter().filter(|id| **id == leader || stayed_connected(**id));
         if connected.count() > members.len() / 2 {
             RequestError::Timeout
         } else {
             RequestError::TimeoutDueToConnectionLost
         }
-    } else if reached(leader) {
+    } else if stayed_connected(leader) {
         RequestError::Timeout
     } else {
         RequestError::TimeoutDueToConnectionLost
     }
 }
 
-/// Whether the proposal came when the leader before was probably lost already.
+/// If so, the previous leader had probably already failed.
 fn came_between_leaders(
-    since: Instant,
-    elected: Option<Instant>,
+    received_at: Instant,
+    elected_at: Option<Instant>,
     election_timeout: Duration,
 ) -> bool {
-    elected.is_some_and(|elected| {
-        since < elected && elected.saturating_duration_since(since) < 2 * election_timeout
+    elected_at.is_some_and(|elected_at| {
+        received_at < elected_at && elected_at.saturating_duration_since(received_at) < 2 * election_timeout
     })
 }
 

@@ -1,7 +1,7 @@
 //! Collects the commands of one connection turn.
 //!
-//! A turn takes all that the client has sent. Its proposals go to the core thread together: one push into the queue and
-//! at most one wake-up, and one group of the log instead of a group of one and another of the rest.
+//! A turn reads everything the client has sent. Its proposals go to the core thread together, which costs one
+//! queue push, at most one wakeup, and a single WAL group.
 //!
 //! The core thread returns the empty list afterwards ([`SpareLists`]), and a later turn reuses it.
 
@@ -16,24 +16,23 @@ pub(super) fn commands_of(turn: &mut Turn) -> &mut Vec<Command> {
     turn.data()
 }
 
-/// Takes the commands of a turn as one command. `spare` provides the list for the next turn.
-pub(super) fn take_commands(turn: &mut Turn, spare: &SpareLists) -> Option<Command> {
+/// Takes the turn's commands as one batch. `pool` provides the list for the next turn.
+pub(super) fn take_commands(turn: &mut Turn, pool: &SpareLists) -> Option<Command> {
     let commands: &mut Vec<Command> = turn.existing_data()?;
     match commands.len() {
         0 | 1 => commands.pop(),
-        _ => Some(Command::Many(std::mem::replace(commands, spare.take()))),
+        _ => Some(Command::Many(std::mem::replace(commands, pool.take()))),
     }
 }
 
-/// Commands that all lists have room for which are kept for turns to come.
+/// Total capacity of all pooled lists, in commands.
 const SPARE_COMMANDS_MAX: usize = 4096;
 
-/// Lists of turns whose commands were taken in. Nobody waits for them: whoever finds somebody else at them has a new
-/// list, or frees one.
+/// Reusable command lists. Never blocks: under contention, the caller allocates or frees a list instead.
 #[derive(Default)]
 pub(super) struct SpareLists(Mutex<Spare>);
 
-/// Invariant: `room` is the sum of what the lists, which are empty, have room for.
+/// Invariant: all lists are empty, and `total_capacity` is the sum of their capacities.
 #[derive(Default)]
 struct Spare {
     lists: Vec<Vec<Command>>,
@@ -42,29 +41,28 @@ struct Spare {
 
 impl SpareLists {
     fn take(&self) -> Vec<Command> {
-        let list = self.with(|spare| {
-            let list = spare.lists.pop()?;
-            spare.room -= list.capacity();
+        let list = self.with(|pool| {
+            let list = pool.lists.pop()?;
+            pool.room -= list.capacity();
             Some(list)
         });
         list.flatten().unwrap_or_default()
     }
 
-    /// Gives a list back that is worked off.
     pub(super) fn put_back(&self, mut list: Vec<Command>) {
         list.clear();
-        self.with(|spare| {
-            let room = spare.room + list.capacity();
-            if room <= SPARE_COMMANDS_MAX {
-                spare.room = room;
-                spare.lists.push(list);
+        self.with(|pool| {
+            let capacity = pool.room + list.capacity();
+            if capacity <= SPARE_COMMANDS_MAX {
+                pool.room = capacity;
+                pool.lists.push(list);
             }
         });
     }
 
-    fn with<R>(&self, look: impl FnOnce(&mut Spare) -> R) -> Option<R> {
+    fn with<R>(&self, access: impl FnOnce(&mut Spare) -> R) -> Option<R> {
         match self.0.try_lock() {
-            Ok(mut spare) => Some(look(&mut spare)),
+            Ok(mut pool) => Some(access(&mut pool)),
             // A poisoned lock means a panic, which ends the process.
             Err(TryLockError::WouldBlock | TryLockError::Poisoned(_)) => None,
         }
@@ -77,15 +75,15 @@ mod tests {
 
     #[test]
     fn lists_are_given_out_again_and_a_burst_of_them_is_not_kept() {
-        let spare = SpareLists::default();
+        let pool = SpareLists::default();
         let list = Vec::with_capacity(100);
-        let place = list.as_ptr();
-        spare.put_back(list);
-        let (first, second) = (spare.take(), spare.take());
-        assert_eq!((first.as_ptr(), second.capacity()), (place, 0));
+        let pointer = list.as_ptr();
+        pool.put_back(list);
+        let (first, second) = (pool.take(), pool.take());
+        assert_eq!((first.as_ptr(), second.capacity()), (pointer, 0));
         let list = || Vec::with_capacity(SPARE_COMMANDS_MAX / 4);
-        (0..5).for_each(|_| spare.put_back(list()));
-        let room = std::iter::repeat_with(|| spare.take().capacity()).take(5);
-        assert_eq!(room.sum::<usize>(), SPARE_COMMANDS_MAX);
+        (0..5).for_each(|_| pool.put_back(list()));
+        let capacities = std::iter::repeat_with(|| pool.take().capacity()).take(5);
+        assert_eq!(capacities.sum::<usize>(), SPARE_COMMANDS_MAX);
     }
 }

@@ -1,13 +1,13 @@
 //! The leader's part in upgrades and downgrades.
 //!
-//! The cluster version is the lowest version of all members, or the target of a running downgrade. It changes only while
-//! all members answer.
+//! The cluster version is the lowest version of all members, or the target of a running downgrade. It changes
+//! only while all members are reachable.
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/version/monitor.go`.
 
 use std::time::Duration;
 
-use kvorum_member::cluster::{CLUSTER_VERSION, Member as RosterMember, SERVER_VERSION, Version};
+use kvorum_member::cluster::{CLUSTER_VERSION, Member as ClusterMember, SERVER_VERSION, Version};
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::ids::MemberId;
 use kvorum_proto::membershippb::ClusterVersionSetRequest;
@@ -26,7 +26,6 @@ const PENDING_PAUSE: Duration = Duration::from_secs(1);
 /// Pause otherwise; etcd's `monitorVersionInterval`.
 const IDLE_PAUSE: Duration = Duration::from_secs(4);
 
-/// Time for a member to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Keeps the cluster version up to date while this member leads, until it stops.
@@ -92,7 +91,7 @@ async fn update(member: &Member) {
         return;
     }
     let servers = server_versions(member).await;
-    // `None` sorts first, so one silent member leaves the lowest version unknown.
+    // `None` sorts first, so one unreachable member leaves the lowest version unknown.
     let lowest = servers.iter().map(|(_, version)| *version).min().flatten();
     let (current, target) = version_and_target(member);
     let Some(next) = next_version(current, target, lowest) else {
@@ -139,7 +138,7 @@ fn next_version(
     }
 }
 
-/// The version of each member without its patch number; `None` for a member that does not answer.
+/// Each member's version without its patch number, or `None` if it is unreachable.
 async fn server_versions(member: &Member) -> Vec<(MemberId, Option<Version>)> {
     let cluster = member.read_view().cluster;
     let mut versions = Vec::new();
@@ -150,7 +149,7 @@ async fn server_versions(member: &Member) -> Vec<(MemberId, Option<Version>)> {
     versions
 }
 
-async fn server_version(member: &Member, other: &RosterMember) -> Option<Version> {
+async fn server_version(member: &Member, other: &ClusterMember) -> Option<Version> {
     if other.id() == member.identity().member {
         return Some(SERVER_VERSION);
     }

@@ -1,4 +1,4 @@
-//! Who waits for what on the core thread, and until when.
+//! Requests waiting on the core thread, and their deadlines.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, Hash, Hasher};
@@ -12,61 +12,59 @@ use kvorum_proto::ids::Moment;
 
 use kvorum_transport::{Credit, ReplySink};
 
-/// Whoever waits for the result of a proposal.
+/// Receives the result of a proposal.
 pub(super) enum Waiter {
     /// A client; the response is encoded for it.
     Client(ReplySink),
-    /// Something inside the server.
+    /// A callback within the server.
     Inside(Box<dyn FnOnce(Result<Response, RequestError>) + Send>),
 }
 
 impl Waiter {
-    /// Answers with an error.
     pub(super) fn refuse(self, error: RequestError) {
         match self {
             Self::Client(reply) => reply.send(Err(status(error))),
-            Self::Inside(then) => then(Err(error)),
+            Self::Inside(callback) => callback(Err(error)),
         }
     }
 }
 
-/// A proposal whose result somebody waits for.
 pub(super) struct Proposed {
     pub(super) waiter: Waiter,
-    /// What it asks for, as the metrics name it.
+    /// The request type label for the metrics.
     pub(super) kind: &'static str,
     pub(super) since: Instant,
 }
 
-/// Whoever waits for a read index.
+/// Receives the result of a read index request.
 pub(super) type ReadWaiter = Box<dyn FnOnce(Result<(), RequestError>) + Send>;
 
-/// What the lease deadlines say.
+/// The result of a keep-alive or time-to-live request.
 pub type LeaseAnswer = Result<lease::Output, RequestError>;
 
-/// Gets the answer of the lease deadlines.
+/// Receives the result of a lease request.
 pub enum LeaseWaiter {
-    /// The stream of a client, which numbers its questions.
+    /// A client's keep-alive stream.
     Stream {
         /// The stream.
         stream: Arc<dyn LeaseStream>,
-        /// The question.
+        /// The request's sequence number within the stream.
         number: u64,
-        /// Given back with the answer.
+        /// Flow control credit, released with the response.
         credit: Credit,
     },
-    /// Anybody else.
+    /// A one-off callback.
     Other(Box<dyn FnOnce(LeaseAnswer) + Send>),
 }
 
-/// A stream that asks about leases all the time: who waits costs it no memory of its own.
+/// Receives the results for a keep-alive stream, without an allocation per request.
 pub trait LeaseStream: Send + Sync {
-    /// Takes the answer to a question.
-    fn answer(self: Arc<Self>, number: u64, answer: LeaseAnswer);
+    /// Handles the result of the request with this sequence number.
+    fn answer(self: Arc<Self>, number: u64, result: LeaseAnswer);
 }
 
 impl LeaseWaiter {
-    pub(crate) fn take(self, answer: LeaseAnswer) {
+    pub(crate) fn take(self, result: LeaseAnswer) {
         match self {
             Self::Stream {
                 stream,
@@ -74,14 +72,14 @@ impl LeaseWaiter {
                 credit,
             } => {
                 drop(credit);
-                stream.answer(number, answer);
+                stream.answer(number, result);
             }
-            Self::Other(then) => then(answer),
+            Self::Other(callback) => callback(result),
         }
     }
 }
 
-/// Spreads numbers that the server gives out itself, one after another: nobody can choose them to collide.
+/// A fast hasher for sequential, server-generated ids. Clients cannot choose them to force collisions.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct NumberHasher(u64);
 
@@ -97,18 +95,18 @@ impl Hasher for NumberHasher {
     }
 
     fn write_u64(&mut self, number: u64) {
-        // The golden ratio spreads neighbours over all bits; the table takes them from both ends.
+        // Fibonacci hashing spreads adjacent ids over all bits. The table uses both the high and the low
+        // bits.
         self.0 = (self.0 ^ number)
             .wrapping_mul(0x9e37_79b9_7f4a_7c15)
             .rotate_left(32);
     }
 }
 
-/// A table by such numbers.
 pub(super) type NumberMap<K, W> = HashMap<K, W, BuildHasherDefault<NumberHasher>>;
 
-/// Those who wait, by the name of what they wait for. All wait equally long, so they expire in the order they came;
-/// but for those who are kept until their answer comes.
+/// Waiters by key. All have the same timeout, so they expire in arrival order unless their deadline is
+/// canceled.
 pub(super) struct Waiters<K, W> {
     waiting: NumberMap<K, W>,
     kept: NumberMap<K, W>,
@@ -126,9 +124,9 @@ impl<K: Copy + Eq + Hash, W> Default for Waiters<K, W> {
 }
 
 impl<K: Copy + Eq + Hash, W> Waiters<K, W> {
-    pub(super) fn add(&mut self, key: K, waiter: W, end: Moment) {
+    pub(super) fn add(&mut self, key: K, waiter: W, deadline: Moment) {
         self.waiting.insert(key, waiter);
-        self.ends.push_back((end, key));
+        self.ends.push_back((deadline, key));
     }
 
     pub(super) fn take(&mut self, key: K) -> Option<W> {
@@ -139,7 +137,7 @@ impl<K: Copy + Eq + Hash, W> Waiters<K, W> {
         self.kept.remove(&key)
     }
 
-    /// Lets somebody wait as long as it takes: the answer is on its way.
+    /// For a waiter whose response is certain to come.
     pub(super) fn keep(&mut self, key: K) {
         if let Some(waiter) = self.waiting.remove(&key) {
             self.kept.insert(key, waiter);
@@ -150,16 +148,14 @@ impl<K: Copy + Eq + Hash, W> Waiters<K, W> {
         self.waiting.len() + self.kept.len()
     }
 
-    /// When the next one may have waited long enough.
     pub(super) fn next_end(&self) -> Option<Moment> {
-        self.ends.front().map(|(end, _)| *end)
+        self.ends.front().map(|(deadline, _)| *deadline)
     }
 
-    /// Takes those who have waited long enough.
     pub(super) fn expired(&mut self, now: Moment) -> Vec<W> {
         let mut expired = Vec::new();
-        while let Some((end, key)) = self.ends.front().copied()
-            && (end <= now || !self.waiting.contains_key(&key))
+        while let Some((deadline, key)) = self.ends.front().copied()
+            && (deadline <= now || !self.waiting.contains_key(&key))
         {
             self.ends.pop_front();
             expired.extend(self.waiting.remove(&key));
@@ -167,7 +163,6 @@ impl<K: Copy + Eq + Hash, W> Waiters<K, W> {
         expired
     }
 
-    /// Takes everybody.
     pub(super) fn drain(&mut self) -> Vec<W> {
         self.ends.clear();
         let all = self.waiting.drain().chain(self.kept.drain());

@@ -1,11 +1,11 @@
 //! The thread that owns all watchers.
 //!
-//! Connections and the core thread speak to it through one queue. After each batch it gives the hub a bounded amount
-//! of catch-up work and hands the messages to their streams.
+//! Connections and the core thread send it commands through one queue. After each batch it lets the hub do a
+//! bounded amount of catch-up work, then delivers the messages to their streams.
 //!
-//! A stream's queue belongs to the transport, so the hub is told what has left it by comparing: the messages handed
-//! over in order against how many the queue still holds. When the queue is full the transport calls back once half of
-//! it is free again; until then the stream's watchers stay cursors.
+//! The transport owns each stream's queue, so this thread infers what has been sent by comparing the messages
+//! it enqueued with the queue's length. For a full queue, the transport calls back once half of it is free.
+//! Until then the stream's watchers fall behind as cursors.
 
 mod permissions;
 
@@ -34,12 +34,12 @@ use kvorum_transport::{
     Body, Credit, STREAM_QUEUED_BYTES_MAX, STREAM_QUEUED_MESSAGES_MAX, StreamSink,
 };
 
-/// Inputs taken in one turn, so that messages leave also under a flood.
+/// Commands per iteration, so that messages are still delivered under heavy load.
 const BATCH_INPUTS_MAX: usize = 1024;
-/// History read for watchers that are behind, in one turn; see [`WatchHub::poll`].
+/// History read per iteration for lagging watchers; see [`WatchHub::poll`].
 const CATCH_UP_BUDGET: usize = 1000;
-/// Messages, and bytes of them, that a stream was given before it is asked what has left: its queue is shared with the
-/// connection's thread. Far below what it may hold, so nothing ever waits for this.
+/// How much is enqueued on a stream before its free capacity is checked, which contends with the connection's
+/// thread. Far below the queue's limit, so it never causes a stall.
 const UNASKED_MESSAGES_MAX: usize = 16;
 const UNASKED_BYTES_MAX: usize = 64 << 10;
 const _: () = assert!(UNASKED_MESSAGES_MAX <= STREAM_QUEUED_MESSAGES_MAX / 8);
@@ -52,7 +52,7 @@ const SLEEP_MAX: Duration = Duration::from_secs(60);
 pub enum Target {
     /// To a client.
     Client(StreamSink),
-    /// To something inside the server that takes whole messages at once.
+    /// To a consumer within the server, without backpressure.
     Inside(UnboundedSender<Bytes>),
 }
 
@@ -63,7 +63,7 @@ enum WatchCommand {
         stream: StreamId,
         target: Target,
         requires_leader: bool,
-        /// A state of the store at or after all that was not told while no stream was open.
+        /// Covers all events that were skipped while no stream was open.
         view: View,
     },
     Hub {
@@ -87,20 +87,20 @@ enum WatchCommand {
     Stop,
 }
 
-/// The door to the watchers; clones are the same door.
+/// A cloneable handle to the watch thread.
 #[derive(Clone)]
 pub struct WatchHandle {
     commands: Sender<WatchCommand>,
     next_stream: Arc<AtomicU64>,
-    /// Streams open; while there is none the hub is not told of events.
+    /// Number of open streams. While it is zero, events are not sent to the hub.
     streams: Arc<AtomicUsize>,
 }
 
 impl WatchHandle {
-    /// Opens a stream and gives it a name. `view` takes the newest published state.
+    /// Opens a stream and returns its id. `view` must return the latest published view.
     ///
-    /// The stream is counted before `view` is called, and the core thread publishes before it looks at the count: so
-    /// an event is in that state, or it is told to the hub.
+    /// The stream is counted before `view` is called, and the core thread publishes before it reads the
+    /// count. Every event is therefore either in that view or sent to the hub.
     #[must_use]
     pub fn open(
         &self,
@@ -119,11 +119,11 @@ impl WatchHandle {
         stream
     }
 
-    /// Tells the hub what the machines have for it. Events are left out while nobody could hear them.
+    /// Skips events while no stream is open.
     pub(super) fn tell(&self, input: Input) {
-        let unheard =
+        let can_skip =
             matches!(input, Input::Events { .. }) && self.streams.load(Ordering::SeqCst) == 0;
-        if !unheard {
+        if !can_skip {
             self.input(input, None);
         }
     }
@@ -156,34 +156,33 @@ impl WatchHandle {
         self.send(WatchCommand::Permissions(store));
     }
 
-    /// The stream's queue has room again.
+    /// Reports that the stream's queue has free capacity again.
     pub fn room(&self, stream: StreamId) {
         self.send(WatchCommand::CapacityFreed { stream });
     }
 
-    /// The stream is over; to be said once for each stream opened.
+    /// Must be called exactly once for each opened stream.
     pub fn close(&self, stream: StreamId) {
         self.streams.fetch_sub(1, Ordering::SeqCst);
         self.send(WatchCommand::Close { stream });
     }
 
-    /// Ends the thread.
+    /// Stops the thread.
     pub(super) fn stop(&self) {
         self.send(WatchCommand::Stop);
     }
 
     fn send(&self, command: WatchCommand) {
-        // A thread that is gone has taken the process with it or is on the way out.
+        // Fails only if the thread has stopped, and then the command no longer matters.
         let _ = self.commands.send(command);
     }
 }
 
-/// A thread that is not started yet: its door exists before the hub's first view does.
+/// Lets the handle be created before the hub's first view exists.
 pub(super) struct Pending {
     commands: Receiver<WatchCommand>,
 }
 
-/// The door and what is needed to start the thread behind it.
 #[must_use]
 pub(super) fn door() -> (WatchHandle, Pending) {
     let (sender, receiver) = channel();
@@ -196,11 +195,11 @@ pub(super) fn door() -> (WatchHandle, Pending) {
 }
 
 impl Pending {
-    /// Starts the thread over a store at `view`.
+    /// Starts the thread with `view` as the hub's initial view.
     ///
     /// # Errors
     ///
-    /// When the operating system gives no thread.
+    /// If the thread cannot be spawned.
     pub(super) fn start(
         self,
         config: Config,
@@ -223,16 +222,14 @@ impl Pending {
     }
 }
 
-/// One stream as the thread knows it.
 struct Stream {
     target: Target,
     /// The owner of its watchers.
     user: CallUser,
-    /// Sizes of the messages handed over and not known to have left, oldest first.
+    /// Sizes of the enqueued messages that are not known to have been sent, oldest first.
     handed: VecDeque<usize>,
-    /// The sum of them.
     handed_bytes: usize,
-    /// Requests that are not read on because the queue is full.
+    /// Withheld while the queue is full, which stops the transport from reading more requests.
     held: Vec<Credit>,
     touched: bool,
 }
@@ -244,7 +241,6 @@ struct Watchers {
     clock: Clock,
     metrics: Arc<Metrics>,
     streams: NumberMap<StreamId, Stream>,
-    /// Streams that got messages in this turn.
     touched: Vec<StreamId>,
 }
 
@@ -287,7 +283,7 @@ impl Watchers {
         }
     }
 
-    /// Takes one command; false ends the thread.
+    /// Returns false if the thread must stop.
     fn take(&mut self, command: WatchCommand) -> bool {
         let now = self.clock.now();
         match command {
@@ -297,7 +293,7 @@ impl Watchers {
                 requires_leader,
                 view,
             } => {
-                // What was not told while there was no stream.
+                // Catch up on the events skipped while no stream was open.
                 self.hub.step(now, Input::Compacted { view });
                 let state = Stream {
                     target,
@@ -355,14 +351,14 @@ impl Watchers {
     fn step_hub(&mut self, now: Moment, input: Input, credit: Option<Credit>) {
         let stream = stream_of(&input);
         self.hub.step(now, input);
-        // Answers must be in the queue before it is asked whether it is full.
+        // Enqueue the responses before checking whether the queue is full.
         if let (Some(stream), Some(credit)) = (stream, credit) {
             self.deliver();
             self.hold_if_full(stream, credit);
         }
     }
 
-    /// Hands all messages to their streams and tells the hub what has left since.
+    /// Enqueues all pending messages, then reports freed capacity to the hub.
     fn deliver(&mut self) {
         let mut last = None;
         let mut since = Instant::now();
@@ -386,20 +382,21 @@ impl Watchers {
         }
     }
 
-    /// Gives a message that is the first one or comes after another one, given at `since`, to its stream. Returns when.
-    fn hand_over(&mut self, message: &Message, since: Instant, last: &mut Option<Last>) -> Instant {
-        let name = message.stream;
-        let Some(stream) = self.streams.get_mut(&name) else {
+    /// Returns the current time, which the caller passes as `since` for the next message to save a clock
+    /// read.
+    fn hand_over(&mut self, message: &Message, since: Instant, cache: &mut Option<Last>) -> Instant {
+        let id = message.stream;
+        let Some(stream) = self.streams.get_mut(&id) else {
             return since;
         };
         let bytes = message.bytes();
         match &stream.target {
-            Target::Client(sink) => sink.send(Last::body(last, message)),
+            Target::Client(sink) => sink.send(Last::body(cache, message)),
             Target::Inside(sender) => {
                 let mut whole = Vec::with_capacity(bytes);
                 whole.put_slice(&message.head);
                 whole.put_slice(&message.body);
-                // A reader that is gone closes its stream itself.
+                // A consumer that has exited closes its own stream.
                 let _ = sender.send(whole.into());
             }
         }
@@ -407,50 +404,50 @@ impl Watchers {
         measure::watch_sent(&self.metrics, message.kind, message.events, now - since);
         stream.handed.push_back(bytes);
         stream.handed_bytes += bytes;
-        let is_much = stream.handed.len() >= UNASKED_MESSAGES_MAX
+        let should_check = stream.handed.len() >= UNASKED_MESSAGES_MAX
             || stream.handed_bytes >= UNASKED_BYTES_MAX
             || !stream.held.is_empty();
-        if is_much && !std::mem::replace(&mut stream.touched, true) {
-            self.touched.push(name);
+        if should_check && !std::mem::replace(&mut stream.touched, true) {
+            self.touched.push(id);
         }
         now
     }
 
-    /// Tells the hub what has left the stream's queue.
-    fn room(&mut self, name: StreamId) {
-        let Some(stream) = self.streams.get_mut(&name) else {
+    fn room(&mut self, id: StreamId) {
+        let Some(stream) = self.streams.get_mut(&id) else {
             return;
         };
         stream.touched = false;
         let queued = match &stream.target {
             Target::Client(sink) => {
-                // The hub lets a full stream go on when half of its window is free, so that is what it must hear of.
-                let room = sink.room_until_half_free();
-                if room.is_empty() {
+                // The hub resumes a full stream once half of its window is free, so ask for a callback at
+                // that point.
+                let free = sink.room_until_half_free();
+                if free.is_empty() {
                     // The transport calls back.
                     return;
                 }
-                STREAM_QUEUED_MESSAGES_MAX - room.messages
+                STREAM_QUEUED_MESSAGES_MAX - free.messages
             }
             Target::Inside(_) => 0,
         };
         stream.held.clear();
-        let gone_messages = stream.handed.len().saturating_sub(queued);
-        let gone_bytes = stream.handed.drain(..gone_messages).sum();
-        stream.handed_bytes -= gone_bytes;
-        if gone_messages > 0 {
+        let sent_messages = stream.handed.len().saturating_sub(queued);
+        let sent_bytes = stream.handed.drain(..sent_messages).sum();
+        stream.handed_bytes -= sent_bytes;
+        if sent_messages > 0 {
             let gone = OutputAmount {
-                messages: gone_messages,
-                bytes: gone_bytes,
+                messages: sent_messages,
+                bytes: sent_bytes,
             };
             self.hub
-                .step(self.clock.now(), Input::Room { stream: name, gone });
+                .step(self.clock.now(), Input::Room { stream: id, gone });
         }
     }
 
-    /// A stream whose queue is full is not read on: its answers would need memory too.
-    fn hold_if_full(&mut self, name: StreamId, credit: Credit) {
-        if let Some(stream) = self.streams.get_mut(&name)
+    /// Stops reading requests from a full stream, since their responses would need memory too.
+    fn hold_if_full(&mut self, id: StreamId, credit: Credit) {
+        if let Some(stream) = self.streams.get_mut(&id)
             && let Target::Client(sink) = &stream.target
             && sink.room().is_empty()
         {
@@ -476,16 +473,15 @@ fn stream_of(input: &Input) -> Option<StreamId> {
     }
 }
 
-/// The message handed over last. Many streams in a row get the same one, and then share what is written.
+/// Consecutive streams often get the same message, and can then share its encoded body.
 struct Last {
-    /// Held, so that no other message can lie where it does.
+    /// Kept alive so that its address, the cache key, cannot be reused.
     head: Bytes,
     rest: Bytes,
     body: Body,
 }
 
 impl Last {
-    /// What is written for a message.
     fn body(last: &mut Option<Self>, message: &Message) -> Body {
         let is_same = |a: &Bytes, b: &Bytes| a.as_ptr() == b.as_ptr() && a.len() == b.len();
         if let Some(last) = last

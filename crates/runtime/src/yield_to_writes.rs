@@ -1,31 +1,30 @@
-//! How much of a processor long work takes while clients write: a part of it, so that a put finds one that is free.
+//! Limits the CPU share of long-running work while clients are writing.
 //!
-//! A lower priority is not enough: a thread of low priority that has begun a slice of some milliseconds is often let
-//! finish it, and what it makes is sent by others, of usual priority. So the work is done in small pieces, with a rest
-//! behind each as long as something was applied a moment ago, and without one when nobody writes.
+//! A lower priority is not enough: the scheduler often lets such a thread finish a slice of several
+//! milliseconds, and its output is sent by normal-priority threads. So the work runs in small steps and
+//! sleeps after each one if an entry was applied recently.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kvorum_metrics::Metrics;
 
-/// Rest behind a piece of work, as a multiple of the time that the piece took.
+/// Sleep time as a multiple of the preceding step's duration.
 const REST: u32 = 4;
-/// Somebody writes when something was applied within this time.
+/// Clients count as writing if an entry was applied within this time.
 const WRITING: Duration = Duration::from_millis(20);
 
-/// What long work asks between its pieces.
+/// Throttles long-running work between its steps.
 pub struct YieldToWrites {
     metrics: Arc<Metrics>,
-    /// The last entry applied, as the metrics tell it, and since when.
+    /// The applied index according to the metrics.
     applied: f64,
     since: Option<Instant>,
-    /// When the present piece began.
     began: Instant,
 }
 
 impl YieldToWrites {
-    /// At the beginning of the work.
+    /// Starts timing the first step.
     pub fn new(metrics: &Arc<Metrics>) -> Self {
         Self {
             metrics: Arc::clone(metrics),
@@ -35,15 +34,15 @@ impl YieldToWrites {
         }
     }
 
-    /// A piece of work is done: rests if somebody writes, and tells whether.
+    /// Call after each step. Returns whether it slept.
     pub fn rest(&mut self) -> bool {
         let now = Instant::now();
-        let rest = self.rest_after(self.metrics.proposals_applied.value(), now);
-        if !rest.is_zero() {
-            std::thread::sleep(rest);
+        let delay = self.rest_after(self.metrics.proposals_applied.value(), now);
+        if !delay.is_zero() {
+            std::thread::sleep(delay);
         }
         self.began = Instant::now();
-        !rest.is_zero()
+        !delay.is_zero()
     }
 
     fn rest_after(&mut self, applied: f64, now: Instant) -> Duration {
@@ -67,14 +66,14 @@ mod tests {
     #[test]
     fn it_rests_only_while_somebody_writes() {
         let mut throttle = YieldToWrites::new(&Arc::new(Metrics::new(false)));
-        let (began, piece) = (throttle.began, Duration::from_micros(100));
-        assert_eq!(throttle.rest_after(0.0, began + piece), Duration::ZERO);
-        assert_eq!(throttle.rest_after(1.0, began + piece), piece * REST);
+        let (started, step) = (throttle.began, Duration::from_micros(100));
+        assert_eq!(throttle.rest_after(0.0, started + step), Duration::ZERO);
+        assert_eq!(throttle.rest_after(1.0, started + step), step * REST);
         assert_eq!(
-            throttle.rest_after(1.0, began + piece * 2),
-            piece * 2 * REST
+            throttle.rest_after(1.0, started + step * 2),
+            step * 2 * REST
         );
-        let later = began + piece * 2 + WRITING;
+        let later = started + step * 2 + WRITING;
         assert_eq!(throttle.rest_after(1.0, later), Duration::ZERO);
     }
 }

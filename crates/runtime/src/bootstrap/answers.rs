@@ -1,4 +1,4 @@
-//! What running members say of their cluster to a member that starts.
+//! Fetches member lists from running peers at startup.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -13,63 +13,64 @@ use tracing::warn;
 use crate::peer::{Dialer, ask};
 use kvorum_config::{Url, resolve};
 
-/// Time for the other members to answer once one has told enough.
+/// How long to wait for the remaining peers after a conclusive response.
 const REST_LIMIT: Duration = Duration::from_millis(100);
 
-/// A cluster and its members as one of them knows them.
+/// A cluster id and member list, as reported by one peer.
 pub(super) type PeerAnswer = (ClusterId, Vec<Member>);
 
-/// The answers of members as they come in. All are asked at once, so that a silent one delays no other.
+/// In-flight member list requests. They run concurrently so that an unresponsive peer does not delay the
+/// others.
 pub(super) struct Answers {
     asked: JoinSet<Result<PeerAnswer, (String, io::Error)>>,
     end: Option<Instant>,
 }
 
 impl Answers {
-    /// Asks the members at these URLs, each for at most `limit`.
-    pub(super) fn ask(dialer: &Dialer, urls: &BTreeSet<String>, limit: Duration) -> Self {
-        let mut asked = JoinSet::new();
+    /// Requests the member list from each URL.
+    pub(super) fn ask(dialer: &Dialer, urls: &BTreeSet<String>, timeout: Duration) -> Self {
+        let mut pending = JoinSet::new();
         for url in urls.clone() {
             let dialer = dialer.clone();
-            asked.spawn(async move {
-                let answer = ask::members(&dialer, &url, limit).await;
-                answer
+            pending.spawn(async move {
+                let response = ask::members(&dialer, &url, timeout).await;
+                response
                     .map(|it| (it.cluster, it.members))
                     .map_err(|error| (format!("{url}/members"), error))
             });
         }
-        Self { asked, end: None }
+        Self { asked: pending, end: None }
     }
 
-    /// Waits only briefly for the other answers. Members that found a cluster together answer each other only once they
-    /// know how they begin, so that waiting for all of them would hold up each.
+    /// Limits the wait for the remaining responses. Founding members only respond once they have
+    /// bootstrapped, so waiting for all of them would stall each one.
     pub(super) fn hurry(&mut self) {
-        let end = Instant::now() + REST_LIMIT;
-        self.end.get_or_insert(end);
+        let deadline = Instant::now() + REST_LIMIT;
+        self.end.get_or_insert(deadline);
     }
 
-    /// The next one; `None` when nobody is left who might answer in time.
+    /// Returns the next response, or `None` once all requests have finished or timed out.
     pub(super) async fn next(&mut self) -> Option<PeerAnswer> {
         loop {
             let next = self.asked.join_next();
             let next = match self.end {
-                Some(end) => timeout_at(end, next).await.ok()?,
+                Some(deadline) => timeout_at(deadline, next).await.ok()?,
                 None => next.await,
             };
-            match next?.expect("asking does not panic") {
-                Ok(answer) => return Some(answer),
+            match next?.expect("member list request panicked") {
+                Ok(response) => return Some(response),
                 Err((address, error)) => warn!(address, %error, "failed to get cluster response"),
             }
         }
     }
 }
 
-/// Whether a member has published itself, which it does with a log in its hands.
+/// Whether a member has published its client URLs, which implies that it had a WAL.
 pub(crate) fn is_started(member: &Member) -> bool {
     !member.client_urls.is_empty()
 }
 
-/// What a list says of a member: under its id, or else at one of its peer URLs. No two members have one in common.
+/// Finds `member` in `running` by id, or else by peer URL. Peer URLs are unique within a cluster.
 pub(crate) fn record_of<'a>(running: &'a [Member], member: &Member) -> Option<&'a Member> {
     let by_id = running.iter().find(|other| other.id() == member.id());
     by_id.or_else(|| {
@@ -78,7 +79,7 @@ pub(crate) fn record_of<'a>(running: &'a [Member], member: &Member) -> Option<&'
     })
 }
 
-/// Whether these are the same URLs, literally or by address.
+/// Whether both lists hold the same URLs, either literally or after name resolution.
 pub(super) fn same_urls(one: &[String], other: &[String]) -> bool {
     let sorted = |urls: &[String]| urls.iter().cloned().collect::<BTreeSet<_>>();
     if sorted(one) == sorted(other) {

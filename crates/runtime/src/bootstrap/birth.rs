@@ -1,9 +1,10 @@
-//! How a member without a log begins: with others that the flags name, or in a cluster that runs already.
+//! Decides how a member without a WAL starts: by founding a cluster or by joining a running one.
 //!
-//! Members of a new cluster are not asked for their consent: each computes the same ids from the same flags. But one
-//! that answers already and knows this member as started tells that this one had a log and lost it. It must not begin
-//! again, because it may have promised what it now forgets. It is known by its peer URLs: a member that was replaced has
-//! another id than its flags give, and would found a second, empty cluster under the old one.
+//! Founding members need no handshake: each derives the same ids from the same flags. But if a running peer
+//! lists this member as started, this member has lost its WAL. It must not bootstrap again, because it has
+//! forgotten its votes and acknowledgments. Members are matched by peer URL as well as by id: a replaced
+//! member's id differs from the one derived from its flags, and it would otherwise found a second, empty
+//! cluster under the old id.
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/bootstrap.go` (`bootstrapNewClusterNoWAL`,
 //! `bootstrapExistingClusterNoWAL`), `cluster_util.go` (`isMemberBootstrapped`, `getClusterFromRemotePeers`,
@@ -14,7 +15,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use kvorum_member::cluster::identity::{cluster_id, initial_member_id};
-use kvorum_member::cluster::{Member as RosterMember, Replacement, SERVER_VERSION};
+use kvorum_member::cluster::{Member as ClusterMember, Replacement, SERVER_VERSION};
 use kvorum_proto::ids::{ClusterId, MemberId};
 use tracing::{info, warn};
 
@@ -24,61 +25,60 @@ use crate::Identity;
 use crate::peer::{Dialer, MIN_CLUSTER_VERSION, ask};
 use kvorum_config::{Config, Url};
 
-/// Why the other members do not let this one in.
+/// Reasons a new member cannot found or join a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum BirthError {
-    /// A running member knows this one as started.
+    /// A running peer lists this member as started.
     #[error(
-        "member {id} has already been bootstrapped; its data directory was lost, or is not the one it had; {replacement}"
+        "member {id} has already been bootstrapped; its data directory was lost or replaced; {replacement}"
     )]
     Bootstrapped {
-        /// The id that it has in the running cluster.
+        /// The member's id in the running cluster.
         id: MemberId,
-        /// What to do.
+        /// Instructions for replacing the member.
         replacement: Box<Replacement>,
     },
-    /// The member was added to a running cluster, and the flags ask for a new one.
+    /// The member was added to a running cluster, but the flags ask for a new cluster.
     #[error(
         "member {0} was added to a running cluster and cannot found a new one: \
          start it with an empty data directory and --initial-cluster-state=existing"
     )]
     Added(MemberId),
-    /// No member of the running cluster answers.
+    /// No member of the running cluster responded.
     #[error(
         "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs"
     )]
     NoAnswer,
-    /// The flags name other members than the running cluster has.
+    /// The members in the flags do not match those of the running cluster.
     #[error("error validating peerURLs {cluster}: {reason}")]
     Differs {
         /// The running cluster.
         cluster: String,
-        /// What differs.
+        /// Describes the mismatch.
         reason: String,
     },
-    /// The running cluster speaks a version that this release does not.
+    /// This release does not support the running cluster's version.
     #[error("incompatible with current running cluster")]
     Incompatible,
 }
 
-/// How a member begins.
+/// The identity of a new member and how it enters its cluster.
 #[derive(Debug)]
 pub(super) struct Birth {
-    /// Who it will be.
     pub(super) identity: Identity,
     pub(super) way: Way,
 }
 
 #[derive(Debug)]
 pub(super) enum Way {
-    /// With these members, this one among them.
-    Found(Vec<RosterMember>),
-    /// In a cluster of these members, this one among them.
-    Join(Vec<RosterMember>),
+    /// Found a cluster of these members, which include this one.
+    Found(Vec<ClusterMember>),
+    /// Join a cluster of these members, which include this one.
+    Join(Vec<ClusterMember>),
 }
 
 impl Birth {
-    /// Members to be spoken to before the log tells of any.
+    /// Peers to contact until the membership is known from the log.
     pub(super) fn introduced(&self) -> BTreeMap<MemberId, Vec<String>> {
         match &self.way {
             Way::Found(_) => BTreeMap::new(),
@@ -93,31 +93,31 @@ impl Birth {
     }
 }
 
-/// Finds out how the member begins.
+/// Decides whether the member founds or joins a cluster.
 ///
 /// # Errors
-/// The flags contradict each other or what running members say.
+/// The flags are inconsistent, or conflict with what running members report.
 pub(super) async fn find(config: &Config, dialer: &Dialer) -> Result<Birth, StartError> {
     let config = &with_list(config).await?;
-    let listed = config.founding_members()?;
-    let limit = Duration::from_secs(1) + election_timeout(config);
-    let members: Vec<RosterMember> = listed
+    let configured = config.founding_members()?;
+    let timeout = Duration::from_secs(1) + election_timeout(config);
+    let members: Vec<ClusterMember> = configured
         .iter()
         .map(|(name, urls)| named_member(name, urls, &config.initial_cluster_token))
         .collect();
-    let others: BTreeSet<String> = members
+    let peer_urls: BTreeSet<String> = members
         .iter()
         .filter(|member| member.name != config.name)
         .flat_map(|member| member.peer_urls.clone())
         .collect();
     if config.initial_cluster_state == "existing" {
-        return Ok(join((config, dialer), &members, &others, limit).await?);
+        return Ok(join((config, dialer), &members, &peer_urls, timeout).await?);
     }
     let own = members.iter().find(|member| member.name == config.name);
-    // Checked with the flags: the own name is in the list.
+    // Flag validation guarantees that our name is in the list.
     let own = own.cloned().unwrap_or_default();
-    check_not_started(Answers::ask(dialer, &others, limit), &own, None).await?;
-    let cluster = cluster_id(members.iter().map(RosterMember::id));
+    check_not_started(Answers::ask(dialer, &peer_urls, timeout), &own, None).await?;
+    let cluster = cluster_id(members.iter().map(ClusterMember::id));
     let identity = Identity {
         cluster,
         member: own.id(),
@@ -128,7 +128,7 @@ pub(super) async fn find(config: &Config, dialer: &Dialer) -> Result<Birth, Star
     })
 }
 
-/// The configuration with the list of members, wherever that comes from.
+/// Returns `config` with `initial_cluster` filled in by discovery, if discovery is configured.
 async fn with_list(config: &Config) -> Result<Config, StartError> {
     let mut config = config.clone();
     if !config.discovery.srv.is_empty() {
@@ -154,39 +154,39 @@ async fn with_list(config: &Config) -> Result<Config, StartError> {
     Ok(config)
 }
 
-fn named_member(name: &str, urls: &[Url], token: &str) -> RosterMember {
+fn named_member(name: &str, urls: &[Url], token: &str) -> ClusterMember {
     let urls: Vec<String> = urls.iter().map(ToString::to_string).collect();
     let id = initial_member_id(&urls, token);
-    let mut member = RosterMember::new(id, urls, false);
+    let mut member = ClusterMember::new(id, urls, false);
     name.clone_into(&mut member.name);
     member
 }
 
-/// Asks the members that a state names whether they know this one as started, which has taken part in nothing yet as
-/// far as its log tells. See the module `first_start` of consensus for what is done about those that do not answer.
+/// For a member whose log shows no activity yet, checks that no peer lists it as started. See
+/// `consensus::first_start` for how unresponsive peers are handled.
 pub(super) async fn check_first_start(
     config: &Config,
     dialer: &Dialer,
     identity: Identity,
-    members: &[RosterMember],
+    members: &[ClusterMember],
 ) -> Result<(), BirthError> {
     let others = members.iter().filter(|it| it.id() != identity.member);
     let others = others.flat_map(|it| it.peer_urls.clone()).collect();
     let own = members.iter().find(|it| it.id() == identity.member);
     let own = own.cloned().unwrap_or_default();
-    let limit = Duration::from_secs(1) + election_timeout(config);
-    let answers = Answers::ask(dialer, &others, limit);
-    check_not_started(answers, &own, Some(identity.cluster)).await
+    let timeout = Duration::from_secs(1) + election_timeout(config);
+    let requests = Answers::ask(dialer, &others, timeout);
+    check_not_started(requests, &own, Some(identity.cluster)).await
 }
 
-/// Refuses a member that somebody knows as started. With `cluster` given, members of other clusters do not count.
+/// Fails if a peer lists this member as started. If `cluster` is given, peers of other clusters are ignored.
 async fn check_not_started(
-    mut answers: Answers,
-    own: &RosterMember,
+    mut requests: Answers,
+    own: &ClusterMember,
     cluster: Option<ClusterId>,
 ) -> Result<(), BirthError> {
-    while let Some((of, running)) = answers.next().await {
-        if cluster.is_some_and(|cluster| cluster != of) {
+    while let Some((peer_cluster, running)) = requests.next().await {
+        if cluster.is_some_and(|cluster| cluster != peer_cluster) {
             continue;
         }
         let known = record_of(&running, own);
@@ -194,8 +194,8 @@ async fn check_not_started(
             return Err(bootstrapped(known.id(), &running, own));
         }
         if !running.iter().any(is_started) {
-            // Founders wait for each other; see there.
-            answers.hurry();
+            // All members are still bootstrapping, so the rest may be waiting for us.
+            requests.hurry();
         } else if let Some(known) = known.filter(|known| known.id() != own.id()) {
             return Err(BirthError::Added(known.id()));
         }
@@ -203,79 +203,77 @@ async fn check_not_started(
     Ok(())
 }
 
-fn bootstrapped(id: MemberId, running: &[RosterMember], own: &RosterMember) -> BirthError {
+fn bootstrapped(id: MemberId, running: &[ClusterMember], own: &ClusterMember) -> BirthError {
     let replacement = Box::new(Replacement::of(id, running, &own.name, &own.peer_urls));
     BirthError::Bootstrapped { id, replacement }
 }
 
-/// The running cluster that a member joins.
 #[derive(Debug)]
 struct Joined {
     cluster: ClusterId,
-    running: Vec<RosterMember>,
-    /// The listed name of each member.
+    running: Vec<ClusterMember>,
+    /// Each member's name according to the flags.
     names: BTreeMap<MemberId, String>,
     own: MemberId,
 }
 
-/// Finds the member in the first list that has all members that the flags name and does not know this one as started. A
-/// member that is behind does not know yet of one that was just added, or still has the one before it, so that other
-/// answers are waited for.
+/// Uses the first member list that matches the flags and does not show this member as started. A mismatch is
+/// not final: a lagging peer may not know the new member yet, or may still list the member it replaces.
 async fn find_in_list(
-    mut answers: Answers,
-    listed: &[RosterMember],
+    mut requests: Answers,
+    configured: &[ClusterMember],
     name: &str,
 ) -> Result<Joined, BirthError> {
-    let mut why = BirthError::NoAnswer;
+    let mut error = BirthError::NoAnswer;
     let mut found: Option<Joined> = None;
-    while let Some((cluster, running)) = answers.next().await {
-        let names = match match_members(listed, &running) {
+    while let Some((cluster, running)) = requests.next().await {
+        let names = match match_members(configured, &running) {
             Ok(names) => names,
             Err(reason) => {
                 let cluster = print(cluster, &running);
-                if matches!(why, BirthError::NoAnswer) {
-                    why = BirthError::Differs { cluster, reason };
+                if matches!(error, BirthError::NoAnswer) {
+                    error = BirthError::Differs { cluster, reason };
                 }
                 continue;
             }
         };
-        // Each listed name has found its member, and the own name is listed.
-        let own = names.iter().find(|(_, listed)| *listed == name);
+        // Every configured name was matched, including ours.
+        let own = names.iter().find(|(_, configured)| *configured == name);
         let own = own.map(|(id, _)| *id).unwrap_or_default();
         let started = running.iter().any(|it| it.id() == own && is_started(it));
         if started {
-            let flags = listed.iter().find(|it| it.name == name);
-            why = bootstrapped(own, &running, flags.unwrap_or(&RosterMember::default()));
+            let flags = configured.iter().find(|it| it.name == name);
+            error = bootstrapped(own, &running, flags.unwrap_or(&ClusterMember::default()));
             if found.as_ref().is_some_and(|found| found.own == own) {
                 found = None;
             }
-        } else if !matches!(why, BirthError::Bootstrapped { id, .. } if id == own) {
+        } else if !matches!(error, BirthError::Bootstrapped { id, .. } if id == own) {
             found.get_or_insert(Joined {
                 cluster,
                 running,
                 names,
                 own,
             });
-            answers.hurry();
+            requests.hurry();
         }
     }
-    found.ok_or(why)
+    found.ok_or(error)
 }
 
 async fn join(
     (config, dialer): (&Config, &Dialer),
-    listed: &[RosterMember],
-    others: &BTreeSet<String>,
-    limit: Duration,
+    configured: &[ClusterMember],
+    peer_urls: &BTreeSet<String>,
+    timeout: Duration,
 ) -> Result<Birth, BirthError> {
-    let answers = Answers::ask(dialer, others, limit);
+    let requests = Answers::ask(dialer, peer_urls, timeout);
     let Joined {
         cluster,
         mut running,
         names,
         own,
-    } = find_in_list(answers, listed, &config.name).await?;
-    check_versions(dialer, &running, own, limit).await?;
+    } = find_in_list(requests, configured, &config.name).await?;
+    check_versions(dialer, &running, own, timeout).await?;
     for member in &mut running {
         if let Some(name) = names.get(&member.id()) {
             member.name.clone_from(name);
@@ -291,77 +289,77 @@ async fn join(
     })
 }
 
-/// The listed name of each member: members are the same when their peer URLs are, literally or by address.
+/// Maps each running member's id to its configured name. URLs match literally or after name resolution.
 fn match_members(
-    listed: &[RosterMember],
-    running: &[RosterMember],
+    configured: &[ClusterMember],
+    running: &[ClusterMember],
 ) -> Result<BTreeMap<MemberId, String>, String> {
-    if listed.len() != running.len() {
+    if configured.len() != running.len() {
         return Err("member count is unequal".to_owned());
     }
-    let mut left: Vec<&RosterMember> = listed.iter().collect();
+    let mut unmatched: Vec<&ClusterMember> = configured.iter().collect();
     let mut names = BTreeMap::new();
     for member in running {
-        let place = left
+        let index = unmatched
             .iter()
             .position(|other| same_urls(&member.peer_urls, &other.peer_urls));
-        let Some(place) = place else {
+        let Some(index) = index else {
             return Err(format!(
                 "PeerURLs: no match found for existing member ({}, [{}]), last resolver error (<nil>)",
                 member.id(),
                 member.peer_urls.join(" ")
             ));
         };
-        names.insert(member.id(), left.remove(place).name.clone());
+        names.insert(member.id(), unmatched.remove(index).name.clone());
     }
     Ok(names)
 }
 
-/// Whether every member that answers can live with this release, and this release with the cluster.
+/// Checks that this release is compatible with the cluster version and with every reachable member.
 async fn check_versions(
     dialer: &Dialer,
-    running: &[RosterMember],
+    running: &[ClusterMember],
     own: MemberId,
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<(), BirthError> {
-    let mut answered = false;
+    let mut any_responded = false;
     for member in running.iter().filter(|member| member.id() != own) {
         for url in &member.peer_urls {
-            let Ok(versions) = ask::versions(dialer, url, limit).await else {
+            let Ok(versions) = ask::versions(dialer, url, timeout).await else {
                 continue;
             };
             let newer = versions
                 .cluster
                 .is_some_and(|cluster| cluster > SERVER_VERSION.of_cluster());
-            let least = MIN_CLUSTER_VERSION.parse();
-            if newer || least.is_ok_and(|least| versions.server < least) {
+            let min_version = MIN_CLUSTER_VERSION.parse();
+            if newer || min_version.is_ok_and(|min_version| versions.server < min_version) {
                 warn!(
                     "remote-peer-id" = %member.id(),
                     server = %versions.server,
-                    "the running cluster has another version"
+                    "the running cluster has an incompatible version"
                 );
                 return Err(BirthError::Incompatible);
             }
-            answered = true;
+            any_responded = true;
             break;
         }
     }
-    if answered || running.len() == 1 {
+    if any_responded || running.len() == 1 {
         Ok(())
     } else {
         Err(BirthError::Incompatible)
     }
 }
 
-/// A cluster as official servers print it in errors.
-fn print(cluster: ClusterId, members: &[RosterMember]) -> String {
+/// Formats a cluster as etcd does in error messages.
+fn print(cluster: ClusterId, members: &[ClusterMember]) -> String {
     let mut text = format!("{{ClusterID:{cluster} Members:[");
-    for (place, member) in members.iter().enumerate() {
-        let gap = if place == 0 { "" } else { " " };
+    for (index, member) in members.iter().enumerate() {
+        let separator = if index == 0 { "" } else { " " };
         // Writing to a string does not fail.
         let _ = write!(
             text,
-            "{gap}&{{ID:{} RaftAttributes:{{PeerURLs:[{}] IsLearner:{}}} Attributes:{{Name:{} ClientURLs:[{}]}}}}",
+            "{separator}&{{ID:{} RaftAttributes:{{PeerURLs:[{}] IsLearner:{}}} Attributes:{{Name:{} ClientURLs:[{}]}}}}",
             member.id(),
             member.peer_urls.join(" "),
             member.is_learner,

@@ -1,10 +1,10 @@
-//! Founding members that find each other: by SRV records of a domain, or through keys of another cluster.
+//! Discovers the founding members through DNS SRV records or through keys in another etcd cluster.
 //!
-//! Both ways end in the list that `--initial-cluster` would have given.
+//! Both methods produce a value for `--initial-cluster`.
 //!
-//! With a *discovery service* each member writes its name and URLs under a token, and waits until as many as the
-//! service knows the cluster to have are there; the first ones are the cluster. The list is ordered by when the keys
-//! came, so all members see the same.
+//! With a discovery service, each member registers its name and URLs under a token and waits until the
+//! configured cluster size is reached. The first members to register form the cluster. The list is sorted by
+//! create revision, so all members see the same one.
 //!
 //! Source: etcd v3.7.1 `client/pkg/srv/srv.go` (`GetCluster`), `server/embed/config.go` (`PeerURLsMapAndToken`),
 //! `server/etcdserver/api/v3discovery/discovery.go`.
@@ -23,52 +23,51 @@ use tracing::{info, warn};
 
 use kvorum_config::{Config, Discovery, Url};
 
-/// Where the keys of a discovery service begin.
 const REGISTRY: &str = "/_etcd/registry";
 
-/// The pause after a failed call doubles each time, up to this.
+/// Upper bound of the exponential backoff between retries.
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(256);
 
 const WRONG_PASSWORD: &str = "etcdserver: authentication failed, invalid user ID or password";
 
-/// Why no list of members was found.
+/// Reasons member discovery can fail.
 #[derive(Debug, thiserror::Error)]
 pub enum DiscoveryError {
-    /// The domain has no records.
+    /// The lookup found no usable SRV records.
     #[error("error setting up initial cluster: {0}")]
     Records(String),
-    /// The records do not name this member.
+    /// The SRV records do not include this member.
     #[error("error setting up initial cluster: cannot find local etcd member {0:?} in SRV records")]
     NotInRecords(String),
-    /// The discovery service does not serve.
+    /// Discovery through a service failed.
     #[error("failed to join discovery cluster ({0})")]
     Service(#[from] ServiceError),
 }
 
-/// What is wrong with a discovery service or its keys.
+/// Errors from a discovery service or its keys.
 #[derive(Debug, thiserror::Error)]
 pub enum ServiceError {
-    /// Nobody has written how many members there are to be.
+    /// The cluster size key is missing.
     #[error("discovery: size key not found")]
     NoSize,
-    /// What was written is no number of members.
+    /// The cluster size is not a positive integer.
     #[error("discovery: size key is bad")]
     BadSize,
-    /// Others were there before.
+    /// Enough other members have already registered.
     #[error("discovery: cluster is full")]
     Full,
-    /// A key has no name and URLs.
+    /// A registration is not of the form `name=URL`.
     #[error("discovery: invalid peer URL")]
     BadUrl,
     /// A v2 discovery service cannot be used.
     #[error("discovery: {0}")]
     V2(String),
-    /// The service cannot be called.
+    /// A request to the service failed.
     #[error("{0}")]
     Client(#[from] kvorum_client::Error),
 }
 
-/// The list of members by SRV records, as `--initial-cluster` would give it.
+/// Builds the `--initial-cluster` value from SRV records.
 ///
 /// # Errors
 /// See [`DiscoveryError`].
@@ -96,16 +95,16 @@ pub(super) async fn by_records(config: &Config) -> Result<String, DiscoveryError
         };
         for (target, port) in records {
             let host = target.trim_end_matches('.');
-            // A list of members is made of these texts: what is no host must not become an item of its own.
+            // Targets are joined into a member list, so a malformed one could inject extra members.
             if let Err(error) = Url::parse_member(&format!("{scheme}://{host}:{port}")) {
-                warn!(%error, "a target of an SRV record is not a host");
+                warn!(%error, "SRV record target is not a valid host name");
                 continue;
             }
-            // A target is a whole name, which must not be looked for in the domains that the system searches; but the
-            // file of hosts knows names without the point only.
+            // Try the absolute name first, which bypasses search domains. Then retry without the trailing
+            // dot, because `/etc/hosts` only matches that form.
             let address = resolve(&format!("{target}:{port}"));
             let Ok(address) = address.or_else(|_| resolve(&format!("{host}:{port}"))) else {
-                warn!(host, "a target of an SRV record does not resolve");
+                warn!(host, "cannot resolve SRV record target");
                 continue;
             };
             let name = match own.get(&address) {
@@ -140,16 +139,16 @@ pub(super) async fn by_records(config: &Config) -> Result<String, DiscoveryError
 }
 
 fn resolve(address: &str) -> Result<SocketAddr, String> {
-    let mut found: Vec<SocketAddr> = address
+    let mut addresses: Vec<SocketAddr> = address
         .to_socket_addrs()
         .map_err(|error| format!("lookup {address}: {error}"))?
         .collect();
-    found.sort_by_key(SocketAddr::is_ipv6);
-    let none = || format!("lookup {address}: no such host");
-    found.into_iter().next().ok_or_else(none)
+    addresses.sort_by_key(SocketAddr::is_ipv6);
+    let not_found = || format!("lookup {address}: no such host");
+    addresses.into_iter().next().ok_or_else(not_found)
 }
 
-/// The list of members by a discovery service, as `--initial-cluster` would give it.
+/// Builds the `--initial-cluster` value using a discovery service.
 ///
 /// # Errors
 /// See [`DiscoveryError`].
@@ -157,12 +156,12 @@ pub(super) async fn by_service(config: &Config, own: MemberId) -> Result<String,
     let registry = Registry::new(&config.discovery, own)?;
     let urls = config.initial_advertise_peer_urls.iter();
     let parts: Vec<String> = urls.map(|url| format!("{}={url}", config.name)).collect();
-    // Known to be full before anything is written.
+    // Detect a full cluster before writing anything.
     registry.persist(|| registry.look()).await?;
     let value = parts.join(",");
     registry.persist(|| registry.register(&value)).await?;
     let list = registry.persist(|| registry.wait()).await?;
-    info!(list, "found the members of the cluster by discovery");
+    info!(list, "discovered cluster members");
     Ok(list)
 }
 
@@ -190,16 +189,15 @@ fn is_plaintext(endpoint: &str, has_tls: bool) -> bool {
         .map_or(!has_tls, |(scheme, _)| scheme.eq_ignore_ascii_case("http"))
 }
 
-/// The keys of one cluster that is to be.
+/// One new cluster's keys in the discovery service.
 struct Registry {
     client: Client,
     prefix: String,
     own: String,
 }
 
-/// What is registered.
 struct Registered {
-    /// Name and URLs of each member, the first that came first; never more than `size`.
+    /// Name and URLs of up to `size` members, in registration order.
     members: Vec<String>,
     size: usize,
     revision: i64,
@@ -241,7 +239,7 @@ impl Registry {
         })
     }
 
-    /// Retries until the service answers. A wrong password and errors about the keys are final.
+    /// Retries until the service responds. A wrong password or an error about the keys is not retried.
     async fn persist<T, F: Future<Output = Result<T, ServiceError>>>(
         &self,
         call: impl Fn() -> F,
@@ -254,7 +252,7 @@ impl Registry {
                         kvorum_client::Error::DeadlineExceeded { reason, .. } => reason.as_deref(),
                         _ => None,
                     };
-                    warn!(%error, reason, pause = %format_args!("{pause:?}"), "the discovery service cannot be called; trying again");
+                    warn!(%error, reason, pause = %format_args!("{pause:?}"), "cannot reach the discovery service; trying again");
                     sleep(pause).await;
                     pause = (2 * pause).min(PAUSE_MAX);
                 }
@@ -263,7 +261,6 @@ impl Registry {
         }
     }
 
-    /// Reads what is registered.
     async fn look(&self) -> Result<Registered, ServiceError> {
         let key = KeyRange::single(format!("{}/_config/size", self.prefix));
         let size = self.range(key).await?;
@@ -273,18 +270,18 @@ impl Registry {
             .ok()
             .filter(|it| *it > 0)
             .ok_or(ServiceError::BadSize)?;
-        let found = self
+        let response = self
             .range(KeyRange::prefix(format!("{}/members/", self.prefix)))
             .await?;
-        let revision = found.header.map_or(0, |header| header.revision);
-        let place = found
+        let revision = response.header.map_or(0, |header| header.revision);
+        let own_index = response
             .kvs
             .iter()
             .position(|pair| pair.key == self.own.as_bytes());
-        if found.kvs.len() >= size && place.is_none_or(|place| place >= size) {
+        if response.kvs.len() >= size && own_index.is_none_or(|own_index| own_index >= size) {
             return Err(ServiceError::Full);
         }
-        let members = found.kvs.iter().take(size);
+        let members = response.kvs.iter().take(size);
         let members = members.map(|pair| String::from_utf8_lossy(&pair.value).trim().to_owned());
         Ok(Registered {
             members: members.collect(),
@@ -316,12 +313,11 @@ impl Registry {
         self.client.put(&request).await?;
         info!(
             key = self.own,
-            value, "registered itself with the discovery service"
+            value, "registered with the discovery service"
         );
         Ok(())
     }
 
-    /// Waits until all are there.
     async fn wait(&self) -> Result<String, ServiceError> {
         let mut registered = self.look().await?;
         let keys = KeyRange::prefix(format!("{}/members/", self.prefix));
@@ -340,15 +336,15 @@ impl Registry {
                 needed = registered.size,
                 "waiting for other members to register with the discovery service"
             );
-            // A watch that ends is as good as one that tells: both times it is looked again.
+            // Re-read the keys whether the watch delivered an event or ended.
             let _ = watcher.next().await?;
             registered = self.look().await?;
         }
-        let good = |member: &String| {
+        let is_valid = |member: &String| {
             let mut parts = member.split(',').map(|part| part.split_once('='));
             parts.all(|part| part.is_some_and(|(_, url)| Url::parse_member(url).is_ok()))
         };
-        if !registered.members.iter().all(good) {
+        if !registered.members.iter().all(is_valid) {
             return Err(ServiceError::BadUrl);
         }
         Ok(registered.members.join(","))

@@ -1,7 +1,7 @@
 //! Discovery through a directory of a v2 API (`--discovery URL`).
 //!
-//! `_config/size` in it says how many members there will be. Each member creates a key with its name and peer URLs, and
-//! the first ones by created index form the cluster.
+//! The directory's `_config/size` key holds the cluster size. Each member creates a key with its name and
+//! peer URLs, and the first ones by created index form the cluster.
 //!
 //! Source: etcd v3.4.23, `etcdserver/api/v2discovery/discovery.go`.
 
@@ -20,7 +20,7 @@ use tracing::{info, warn};
 use super::discovery::{DiscoveryError, PAUSE_MAX, ServiceError};
 use crate::peer::Dialer;
 
-/// After this time a request is repeated. That includes a watch, whose connection may have died unnoticed.
+/// Requests are retried after this timeout. That includes watches, whose connection may have died silently.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// Avoids a busy loop if watches fail at once.
@@ -84,9 +84,9 @@ fn join_entries(entries: &[&str]) -> Result<String, ServiceError> {
 struct Directory {
     /// The service or the proxy.
     server: String,
-    /// The directory in a request line: a path, or for a proxy the whole URL.
+    /// The HTTP request target: a path, or the absolute URL when using a proxy.
     target: String,
-    /// Trusts the system's authorities, not those of the peers.
+    /// Trusts the system CAs, not the peer CA.
     dialer: Dialer,
 }
 
@@ -134,7 +134,7 @@ impl Directory {
             &format!("value={}", escaped.concat()),
         )
         .await?;
-        // A repeated request finds its own key, so only the value shows a conflict.
+        // A retried request finds its own key, so only a different value indicates a conflict.
         let stored = self.call("GET", &format!("/{own}?quorum=true"), "").await?;
         if stored.json["node"]["value"] != entry {
             return Err(ServiceError::V2(format!("found duplicate id {own}")));
@@ -142,7 +142,7 @@ impl Directory {
         Ok(())
     }
 
-    /// Repeats a request until the service is available.
+    /// Retries a request until the service is available.
     async fn call(
         &self,
         method: &'static str,

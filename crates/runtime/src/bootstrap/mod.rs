@@ -1,7 +1,7 @@
-//! From a configuration to the machines of a member: a new cluster, one that runs already, or what its log remembers.
+//! Builds a member's state machines by founding a cluster, joining one, or restarting from the WAL.
 //!
-//! A log that is there wins over every bootstrap flag, as in etcd. The directory of an official server is taken over in
-//! place ([`official`]); one of a format that this release does not know is refused rather than guessed about.
+//! As in etcd, an existing WAL overrides all bootstrap flags. An etcd data directory is taken over in place
+//! ([`official`]). A directory in an unknown format is rejected.
 
 mod answers;
 mod birth;
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use kvorum_member::apply::{Apply, Local};
 use kvorum_member::checkpoint::{self, OpenError};
-use kvorum_member::cluster::Member as RosterMember;
+use kvorum_member::cluster::Member as ClusterMember;
 use kvorum_member::consensus::{InitialMember, RestoreError};
 use kvorum_member::core::Core;
 use kvorum_member::official::{self, OfficialError};
@@ -38,28 +38,28 @@ use crate::data_directory::DataDirectory;
 use crate::peer::Dialer;
 use kvorum_config::{BootstrapError, Config};
 
-/// Why a member cannot start.
+/// Reasons a member cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The flags do not found a cluster.
+    /// The bootstrap flags are invalid.
     #[error(transparent)]
     Flags(#[from] BootstrapError),
-    /// The other members are not found.
+    /// Member discovery failed.
     #[error(transparent)]
     Discovery(#[from] DiscoveryError),
-    /// The other members do not let this one in.
+    /// The member cannot found or join the cluster.
     #[error(transparent)]
     Birth(#[from] BirthError),
-    /// The log cannot be used.
+    /// The WAL cannot be opened or created.
     #[error(transparent)]
     Log(#[from] WalError),
-    /// The log does not fit together.
+    /// The WAL's contents are inconsistent.
     #[error(transparent)]
     Restore(#[from] RestoreError),
-    /// The directory of an official server cannot be taken over.
+    /// Takeover of an etcd data directory failed.
     #[error("cannot take over the data directory of an official etcd server")]
     Official(#[from] OfficialError),
-    /// The directory of an official server without its log.
+    /// An etcd data directory has a backend but no WAL.
     #[error(
         "{directory} holds the backend of an official etcd server (member/snap/db) and no write-ahead log; \
          nothing was changed; use `etcdutl snapshot restore --skip-hash-check` on that file"
@@ -68,34 +68,34 @@ pub enum StartError {
         /// The data directory.
         directory: String,
     },
-    /// The state on disk cannot be taken up.
+    /// The checkpoint cannot be opened.
     #[error(transparent)]
     State(#[from] OpenError),
-    /// The member cannot go on alone.
+    /// `--force-new-cluster` failed.
     #[error(transparent)]
     Rescue(#[from] RescueError),
 }
 
-/// The machines of a member that is about to run.
+/// A member's state machines and disk executors, ready to run.
 pub struct Booted {
-    /// The machines.
+    /// The state machines.
     pub core: Core,
-    /// Who it is.
+    /// Cluster and member ids.
     pub identity: Identity,
-    /// Members of a running cluster with their peer URLs, known before the log tells of them.
+    /// When joining, the peers to contact until the membership is known from the log.
     pub introduced: BTreeMap<MemberId, Vec<String>>,
-    /// This member as its flags name it, when its peers have to be asked what they know of it; see
+    /// This member as configured by its flags, if peers must still confirm that it has not run before. See
     /// [`Core::await_peers`].
-    pub first_start: Option<RosterMember>,
-    /// Does the log's urgent jobs.
+    pub first_start: Option<ClusterMember>,
+    /// Runs latency-critical WAL jobs.
     pub executor: Executor<OsVfs>,
-    /// Does the log's other jobs.
+    /// Runs background WAL jobs.
     pub background: BackgroundExecutor<OsVfs>,
-    /// Does the jobs of the state.
+    /// Runs checkpoint jobs.
     pub state: checkpoint::Executor<OsVfs>,
 }
 
-/// Whether the member has a log already.
+/// Whether the member already has a WAL.
 ///
 /// # Errors
 ///
@@ -104,8 +104,8 @@ pub fn is_initialized(config: &Config) -> Result<bool, StartError> {
     Ok(wal::exists(&vfs(config), &config.wal_directory())?)
 }
 
-/// Opens or makes the log and sets up the machines on it. `first_request` says, once the member is known, which
-/// request ids this run will use.
+/// Opens or creates the WAL and builds the state machines. `first_request` maps the member id to this run's
+/// first request id.
 ///
 /// # Errors
 ///
@@ -135,8 +135,8 @@ fn found(
     dialer: &Dialer,
     first_request: impl FnOnce(MemberId) -> RequestId,
 ) -> Result<Booted, StartError> {
-    let birth = runtime.block_on(birth::find(config, dialer))?;
-    let identity = birth.identity;
+    let plan = runtime.block_on(birth::find(config, dialer))?;
+    let identity = plan.identity;
     info!(
         cluster_id = %identity.cluster,
         local_member_id = %identity.member,
@@ -156,32 +156,32 @@ fn found(
         member: identity.member,
         first_request: first_request(identity.member),
     });
-    let mut core = begin(config, &birth, opened.log, apply)?;
+    let mut core = begin(config, &plan, opened.log, apply)?;
     Ok(Booted {
         first_start: await_peers(config, identity, &mut core),
         core,
         identity,
-        introduced: birth.introduced(),
+        introduced: plan.introduced(),
         executor: opened.executor,
         background: opened.background,
         state: checkpoint::Executor::new(state_files(config, directory)),
     })
 }
 
-fn await_peers(config: &Config, identity: Identity, core: &mut Core) -> Option<RosterMember> {
+fn await_peers(config: &Config, identity: Identity, core: &mut Core) -> Option<ClusterMember> {
     let urls = config.initial_advertise_peer_urls.iter();
     let urls: Vec<String> = urls.map(ToString::to_string).collect();
     core.await_peers(&config.name, &urls).then(|| {
-        let mut member = RosterMember::new(identity.member, urls, false);
+        let mut member = ClusterMember::new(identity.member, urls, false);
         member.name.clone_from(&config.name);
         member
     })
 }
 
-/// The machines of a member whose log is empty.
-fn begin(config: &Config, birth: &Birth, log: wal::Log, apply: Apply) -> Result<Core, StartError> {
-    let settings = consensus_config(config, birth.identity.member);
-    Ok(match &birth.way {
+/// Builds the state machines for a member with an empty WAL.
+fn begin(config: &Config, plan: &Birth, log: wal::Log, apply: Apply) -> Result<Core, StartError> {
+    let settings = consensus_config(config, plan.identity.member);
+    Ok(match &plan.way {
         Way::Found(members) => {
             let initial = members.iter().map(|member| InitialMember {
                 id: member.id(),
@@ -194,7 +194,6 @@ fn begin(config: &Config, birth: &Birth, log: wal::Log, apply: Apply) -> Result<
     })
 }
 
-/// The files of the state.
 fn state_files(config: &Config, directory: &DataDirectory) -> Directory<OsVfs> {
     Directory::new(vfs(config), directory.state())
 }

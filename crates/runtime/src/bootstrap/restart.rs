@@ -1,4 +1,4 @@
-//! Starts a member that already has a log: its own, a restored one, or that of an official server.
+//! Starts a member from an existing WAL: its own, one restored from a snapshot, or one written by etcd.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,9 +22,8 @@ use crate::Identity;
 use crate::data_directory::DataDirectory;
 use crate::peer::Dialer;
 
-/// How often a log that another process holds is tried again.
+/// Retry interval while another process holds the WAL lock.
 const LOCK_RETRY: Duration = Duration::from_millis(100);
-/// How many tries there are between two log lines about it.
 const LOCK_TRIES_PER_LINE: u32 = 100;
 
 pub(super) fn restart(
@@ -34,7 +33,7 @@ pub(super) fn restart(
     dialer: &Dialer,
     first_request: impl FnOnce(MemberId) -> RequestId,
 ) -> Result<Booted, StartError> {
-    // The state is read while the log is: with many keys the one takes as long as the other.
+    // Read the checkpoint and the WAL in parallel. With many keys they take about equally long.
     let files = state_files(config, directory);
     let (opened, prepared) = std::thread::scope(|scope| {
         let log = scope.spawn(|| open_waiting(config));
@@ -48,7 +47,7 @@ pub(super) fn restart(
             offset = repair.offset,
             bytes_cut = repair.bytes_cut,
             copy = %repair.copy.display(),
-            "repaired the write-ahead log: cut a torn tail that nobody was told of"
+            "repaired the write-ahead log: truncated an unacknowledged torn tail"
         );
     }
     let recovered = opened.recovered;
@@ -63,7 +62,7 @@ pub(super) fn restart(
     let wal_commit = recovered.hard_state.commit();
     let state = checkpoint::open_prepared(&files, prepared, recovered, local)?;
     if !state.removed.is_empty() {
-        info!(files = ?state.removed, "removed files that no checkpoint lists");
+        info!(files = ?state.removed, "removed files not referenced by any checkpoint");
     }
     let checkpoint::Opened {
         apply,
@@ -77,8 +76,8 @@ pub(super) fn restart(
     let unfinished = recovered.entries.is_empty() && recovered.hard_state.term() == 0;
     if is_restored(&apply, &recovered) && !config.force_new_cluster {
         let members: Vec<_> = apply.cluster().roster.members().cloned().collect();
-        let asked = birth::check_first_start(config, dialer, identity, &members);
-        runtime.block_on(asked)?;
+        let check = birth::check_first_start(config, dialer, identity, &members);
+        runtime.block_on(check)?;
     }
     let changes = if config.force_new_cluster && !unfinished {
         go_alone(identity, &apply, &mut recovered, wal_commit)?
@@ -93,12 +92,12 @@ pub(super) fn restart(
         );
         Vec::new()
     };
-    let (mut core, introduced) = if unfinished {
-        // The first start ended before anything was durable: it is begun again on the same log.
-        let mut birth = runtime.block_on(birth::find(config, dialer))?;
-        birth.identity = identity;
-        let core = begin(config, &birth, opened.log, apply)?;
-        (core, birth.introduced())
+    let (mut core, initial_peers) = if unfinished {
+        // The first start was interrupted before anything was durable. Bootstrap again on the same WAL.
+        let mut plan = runtime.block_on(birth::find(config, dialer))?;
+        plan.identity = identity;
+        let core = begin(config, &plan, opened.log, apply)?;
+        (core, plan.introduced())
     } else {
         let settings = consensus_config(config, node);
         let log = opened.log;
@@ -110,21 +109,21 @@ pub(super) fn restart(
         first_start: await_peers(config, identity, &mut core),
         core,
         identity,
-        introduced,
+        introduced: initial_peers,
         executor: opened.executor,
         background: opened.background,
         state: checkpoint::Executor::new(state_files(config, directory)),
     })
 }
 
-/// Whether a directory comes from a snapshot and was never in use: its log has nothing but the founding entries, which are
-/// of the first term, and the state holds them.
+/// Whether the directory was restored from a snapshot and never used: the log holds only the founding entries
+/// (term 1), and the checkpoint covers them.
 fn is_restored(apply: &Apply, recovered: &wal::Recovered) -> bool {
     let last = recovered.entries.last().map(Entry::term);
     apply.applied().0 > 0 && last.unwrap_or(recovered.snapshot.term()) == 1
 }
 
-/// What it takes to go on as the only member of the cluster; see [`rescue`].
+/// Returns the entries that make this member the cluster's only one; see [`rescue`].
 fn go_alone(
     identity: Identity,
     apply: &Apply,
@@ -144,7 +143,7 @@ fn go_alone(
         warn!(
             "entry-index" = recovered.hard_state.commit() + 1,
             "number-of-discarded-entries" = rescue.discarded,
-            "discarding uncommitted WAL entries from the removal of this member on"
+            "discarding uncommitted WAL entries starting at this member's removal"
         );
     }
     let commit = recovered.hard_state.commit() + rescue.changes.len() as u64;
@@ -159,7 +158,7 @@ fn go_alone(
     Ok(rescue.changes)
 }
 
-/// Makes our state of that of an official server, and says what it was and where it is kept.
+/// Converts etcd's backend into a checkpoint and logs where the original is kept.
 fn take_over(
     config: &Config,
     directory: &DataDirectory,
@@ -191,13 +190,13 @@ fn take_over(
         }
         Taking::Aside(kept) => info!(
             kept = %kept.display(),
-            "moved the backend of an official etcd server aside: our own state is as new"
+            "moved the backend of an official etcd server aside: the existing checkpoint is at least as recent"
         ),
     }
     Ok(())
 }
 
-/// Opens the log; while another process has it, waits and says so, as an official server does.
+/// Opens the WAL. Like etcd, waits and logs warnings while another process holds the lock.
 fn open_waiting(config: &Config) -> Result<wal::Opened<OsVfs>, StartError> {
     let directory = config.wal_directory();
     let mut tries: u32 = 0;
@@ -208,7 +207,7 @@ fn open_waiting(config: &Config) -> Result<wal::Opened<OsVfs>, StartError> {
                     log_locked(&file);
                 }
                 tries += 1;
-                // Nobody tells when the other process ends, so it is asked again and again.
+                // There is no notification when the lock is released, so poll.
                 std::thread::sleep(LOCK_RETRY);
             }
             other => return Ok(other?),
@@ -219,6 +218,6 @@ fn open_waiting(config: &Config) -> Result<wal::Opened<OsVfs>, StartError> {
 fn log_locked(file: &Path) {
     warn!(
         file = %file.display(),
-        "the write-ahead log is taken by another process; waiting for it to end"
+        "the write-ahead log is locked by another process; waiting for it to exit"
     );
 }

@@ -11,7 +11,7 @@ use kvorum_storage::wal;
 
 use kvorum_config::{Config, Gate};
 
-/// How often the rests of long leases are written down (feature gate `LeaseCheckpoint`).
+/// How often the remaining TTL of long leases is persisted (feature gate `LeaseCheckpoint`).
 /// Source: etcd v3.7.1 `server/lease/lessor.go`, `defaultLeaseCheckpointInterval`.
 const RESTS_INTERVAL: Duration = Duration::from_secs(300);
 
@@ -34,7 +34,7 @@ pub(super) fn options(config: &Config) -> wal::Options {
     }
 }
 
-/// When checkpoints are made.
+/// Returns the policy that decides when to write a checkpoint.
 #[must_use]
 pub fn checkpoint_policy(config: &Config) -> Policy {
     Policy {
@@ -75,7 +75,7 @@ pub fn election_timeout(config: &Config) -> Duration {
     Duration::from_millis(config.election_timeout_ms)
 }
 
-/// How long a request may take: 5 s for the queue and the disk, and two elections.
+/// The request timeout: 5 s for queueing and disk I/O, plus two election timeouts.
 ///
 /// Source: etcd v3.7.1 `server/config/config.go`, `ReqTimeout`.
 #[must_use]

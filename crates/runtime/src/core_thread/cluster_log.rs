@@ -1,4 +1,4 @@
-//! Logs changes of versions and CORRUPT alarms, with the messages that operators' scripts wait for.
+//! Logs version changes and CORRUPT alarms. Operators' scripts match on these messages.
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/version/monitor.go`, `api/membership/cluster.go` (`SetVersion`).
 
@@ -26,7 +26,8 @@ pub(super) fn version_set(from: Option<Version>, to: Version) {
     }
 }
 
-/// Logs what an operator has to act on. `before` is `None` after a start; the states passed during a replay are left out.
+/// Logs changes that need an operator's attention. `before` is `None` after startup. Not called during
+/// replay.
 pub(super) fn changed(before: Option<&ClusterState>, now: &ClusterState) {
     let reached = |cluster: &ClusterState| cluster.downgrade.reached(cluster.version);
     if let Some(target) = reached(now)

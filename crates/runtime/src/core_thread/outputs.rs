@@ -1,4 +1,4 @@
-//! Carries out the outputs of the state machines.
+//! Dispatches the outputs of the state machines.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ use crate::waiters::{Proposed, Waiter};
 use crate::{elections, measure};
 
 impl CoreThread {
-    /// Hands out what a step of a machine wants done.
+    /// Dispatches the outputs of one step and records its latency.
     pub(super) fn carry_out(&mut self, machine: Machine, started: Instant, elapsed: Duration) {
         completion::together(|| self.carry_out_all(started, elapsed));
         if machine == Machine::Consensus && self.published.is_leader() {
@@ -47,21 +47,21 @@ impl CoreThread {
                 core::Output::AnswersLost => self.answers_lost(),
                 core::Output::ReadReady(tokens) => {
                     for token in tokens {
-                        if let Some(then) = self.reads.take(token) {
-                            then(Ok(()));
+                        if let Some(waiter) = self.reads.take(token) {
+                            waiter(Ok(()));
                         }
                     }
                 }
                 core::Output::ReadRefused { token, error } => {
                     self.published.metrics().read_indexes_failed.increment();
-                    if let Some(then) = self.reads.take(token) {
-                        then(Err(error));
+                    if let Some(waiter) = self.reads.take(token) {
+                        waiter(Err(error));
                     }
                 }
                 core::Output::Watch(input) => self.published.watch().tell(input),
-                core::Output::Lease(answer) => {
-                    if let Some(then) = self.leases.remove(&answer_token(&answer)) {
-                        then.take(Ok(answer));
+                core::Output::Lease(response) => {
+                    if let Some(waiter) = self.leases.remove(&answer_token(&response)) {
+                        waiter.take(Ok(response));
                     }
                 }
                 core::Output::Send(message) => self.send(message, started + elapsed),
@@ -84,9 +84,10 @@ impl CoreThread {
         }
     }
 
-    /// Gives the disk its work. A small group with little else going on is written here: two changes of threads cost
-    /// more than what could be done meanwhile. A member with peers stays free to speak with them. Only the first group of a
-    /// turn: where each asks for the next, as revokes of leases do that end together, a turn would keep everybody waiting.
+    /// Submits a WAL job. Under light load a small group is written on this thread, which saves two thread
+    /// switches. A member with peers never does this, because it must stay responsive to them. Only the first
+    /// group of an iteration is written inline: a chain of groups, as when many leases expire at once, would
+    /// otherwise starve other commands.
     fn start_job(&mut self, job: Job) {
         let is_quiet = self.taken <= INLINE_COMMANDS_MAX && !self.wrote_here;
         if !self.alone || !is_quiet || !job.is_small_write() {
@@ -113,24 +114,24 @@ impl CoreThread {
         elapsed: Duration,
     ) {
         let applied = started + elapsed;
-        let proposed = self.waiters.take(id);
-        let kind = proposed.as_ref().map_or("unknown", |it| it.kind);
+        let pending = self.waiters.take(id);
+        let kind = pending.as_ref().map_or("unknown", |it| it.kind);
         self.times
             .applied(self.published.metrics(), kind, &result, elapsed);
         let Some(Proposed {
             waiter,
             kind,
-            since,
-        }) = proposed
+            since: received_at,
+        }) = pending
         else {
             return;
         };
         let result = match result {
-            Err(RequestError::Timeout) => Err(self.timeout(since)),
+            Err(RequestError::Timeout) => Err(self.timeout(received_at)),
             result => result,
         };
-        // As in etcd, a refusal that stands in the log counts as a request that went well.
-        let took = applied.saturating_duration_since(since);
+        // As in etcd, a request rejected at apply time still counts as a success.
+        let took = applied.saturating_duration_since(received_at);
         self.times
             .requested(self.published.metrics(), kind, true, took);
         match waiter {
@@ -141,7 +142,7 @@ impl CoreThread {
                         .map_err(status),
                 );
             }
-            Waiter::Inside(then) => then(result),
+            Waiter::Inside(callback) => callback(result),
         }
     }
 
@@ -212,7 +213,8 @@ impl CoreThread {
         );
     }
 
-    /// Hands a message to its peer. Consensus hears once per turn that a peer loses messages.
+    /// If the message is dropped, the peer is reported to consensus as unreachable, at most once per
+    /// iteration.
     fn send(&mut self, message: Box<raftpb::Message>, now: Instant) {
         let to = MemberId(message.to());
         if message.r#type() == raftpb::MessageType::MsgApp {
@@ -248,8 +250,8 @@ impl CoreThread {
     }
 }
 
-fn answer_token(answer: &lease::Output) -> lease::Token {
-    match answer {
+fn answer_token(response: &lease::Output) -> lease::Token {
+    match response {
         lease::Output::KeptAlive { token, .. }
         | lease::Output::TimeToLive { token, .. }
         | lease::Output::NotPrimary(token) => *token,

@@ -8,7 +8,7 @@ use tracing::warn;
 
 use crate::Member;
 
-/// The member that an alarm names when no majority says who is wrong.
+/// The member id used in an alarm when no majority identifies the corrupt member.
 pub(super) const WHOLE_CLUSTER: MemberId = MemberId(0);
 
 /// Raises the alarm for `culprit`, and returns whether it is active now.

@@ -1,4 +1,4 @@
-//! etcd's three corruption checks: at start, periodic, and by the hashes of compactions.
+//! etcd's three corruption checks: initial, periodic and compaction hash.
 //!
 //! In all three the majority decides which member is wrong. etcd does so only for compactions; see COMPAT.md.
 //!
@@ -17,7 +17,7 @@ use super::alarm;
 use super::survey::{Ballot, Survey, Topic};
 use crate::Member;
 
-/// Pause before an initial check without a result is repeated.
+/// Delay before retrying an inconclusive initial check.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// This member's data differs from a peer's, and no majority confirms it.
@@ -25,7 +25,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 #[error("{0} found data inconsistency with peers")]
 pub struct Inconsistent(MemberId);
 
-/// Compares the data with the peers that answer, once the log has been replayed (`InitialCorruptCheck`).
+/// Compares data with all reachable peers after WAL replay (`InitialCorruptCheck`).
 ///
 /// # Errors
 /// The member must not serve clients.
@@ -34,26 +34,26 @@ pub async fn check_at_start(member: &Member) -> Result<(), Inconsistent> {
     let timeout = Span::from(member.settings().request_timeout);
     info!(local_member_id = %local, %timeout, "starting initial corruption check");
     member.wait_for_replay().await;
-    let survey = loop {
+    let comparison = loop {
         match survey(member, "initial", Topic::Current).await {
-            Some(survey) => break survey,
+            Some(comparison) => break comparison,
             None if member.is_stopping() => return Ok(()),
             None => sleep(RETRY_PAUSE).await,
         }
     };
-    for (peer, _, theirs) in survey.mismatches() {
+    for (peer, _, theirs) in comparison.mismatches() {
         warn!(
             local_member_id = %local,
-            local_member_revision = survey.ours.revision,
-            local_member_compact_revision = survey.ours.compact_revision,
-            local_member_hash = survey.ours.hash,
+            local_member_revision = comparison.ours.revision,
+            local_member_compact_revision = comparison.ours.compact_revision,
+            local_member_hash = comparison.ours.hash,
             remote_peer_id = %peer,
             remote_peer_revision = theirs.current_revision,
             remote_peer_hash = theirs.hash.hash,
             "found different hash values from remote peer"
         );
     }
-    if survey.tally == Tally::Split || survey.culprits().contains(&local) {
+    if comparison.tally == Tally::Split || comparison.culprits().contains(&local) {
         let error = Inconsistent(local);
         error!(%error, "checkInitialHashKV failed");
         return Err(error);
@@ -67,11 +67,11 @@ pub async fn check_periodically(member: Member, interval: Duration) {
     let local = member.identity().member;
     info!(local_member_id = %local, interval = %Span::from(interval), "enabled corruption checking");
     while member.next_turn_as_leader(interval).await {
-        let Some(survey) = survey(&member, "periodic", Topic::Linearizable).await else {
+        let Some(comparison) = survey(&member, "periodic", Topic::Linearizable).await else {
             continue;
         };
-        for (peer, ballot, theirs) in survey.mismatches() {
-            let rule = match ballot {
+        for (peer, vote, theirs) in comparison.mismatches() {
+            let rule = match vote {
                 Ballot::Hash(_) => "same compact revision then hashes must match",
                 Ballot::RevisionAhead => {
                     "revision from follower must be less than or equal to leader's"
@@ -81,9 +81,9 @@ pub async fn check_periodically(member: Member, interval: Duration) {
                 }
             };
             warn!(
-                leader_revision = survey.ours.revision,
-                leader_compact_revision = survey.ours.compact_revision,
-                leader_hash = survey.ours.hash,
+                leader_revision = comparison.ours.revision,
+                leader_compact_revision = comparison.ours.compact_revision,
+                leader_hash = comparison.ours.hash,
                 follower_revision = theirs.current_revision,
                 follower_compact_revision = theirs.hash.compact_revision,
                 follower_hash = theirs.hash.hash,
@@ -91,9 +91,9 @@ pub async fn check_periodically(member: Member, interval: Duration) {
                 "{rule}"
             );
         }
-        raise_alarms(&member, &survey).await;
+        raise_alarms(&member, &comparison).await;
         info!(
-            number_of_peers_checked = survey.ballots.len(),
+            number_of_peers_checked = comparison.ballots.len(),
             "finished peer corruption check"
         );
     }
@@ -126,8 +126,8 @@ pub async fn check_compactions(member: Member, interval: Duration) {
 
 /// Compares the hash of one compaction, and raises alarms. Returns `None` if some members could not be compared.
 async fn all_agree(member: &Member, hash: HashKv) -> Option<bool> {
-    let survey = survey(member, "compaction", Topic::Compaction(hash)).await?;
-    for (peer, _, theirs) in survey.mismatches() {
+    let comparison = survey(member, "compaction", Topic::Compaction(hash)).await?;
+    for (peer, _, theirs) in comparison.mismatches() {
         error!(
             leader_id = %member.identity().member,
             leader_revision = hash.revision,
@@ -135,16 +135,16 @@ async fn all_agree(member: &Member, hash: HashKv) -> Option<bool> {
             leader_hash = hash.hash,
             peer_hash = theirs.hash.hash,
             peer_ids = %peer,
-            quorum_exist = survey.tally != Tally::Split,
+            quorum_exist = comparison.tally != Tally::Split,
             "Detected compaction hash mismatch"
         );
     }
-    if !survey.culprits().is_empty() {
-        raise_alarms(member, &survey).await;
+    if !comparison.culprits().is_empty() {
+        raise_alarms(member, &comparison).await;
         return Some(false);
     }
-    let (revision, number_of_peers_checked) = (hash.revision, survey.ballots.len());
-    if survey.skipped > 0 {
+    let (revision, number_of_peers_checked) = (hash.revision, comparison.ballots.len());
+    if comparison.skipped > 0 {
         warn!(
             revision,
             number_of_peers_checked,
@@ -159,22 +159,22 @@ async fn all_agree(member: &Member, hash: HashKv) -> Option<bool> {
     Some(true)
 }
 
-/// Takes a survey and counts its result under the name of the check.
-async fn survey(member: &Member, check: &str, topic: Topic) -> Option<Survey> {
-    let survey = Survey::confirmed(member, topic).await;
-    let result = match &survey {
-        Some(survey) if !survey.culprits().is_empty() => "mismatch",
-        Some(survey) if survey.skipped == 0 => "match",
+/// Compares hashes and counts the result in the metric labeled `check`.
+async fn survey(member: &Member, check: &str, target: Topic) -> Option<Survey> {
+    let comparison = Survey::confirmed(member, target).await;
+    let result = match &comparison {
+        Some(comparison) if !comparison.culprits().is_empty() => "mismatch",
+        Some(comparison) if comparison.skipped == 0 => "match",
         _ => "incomplete",
     };
     let counters = &member.metrics().corruption_checks;
     counters.with(&[check, result]).increment();
-    survey
+    comparison
 }
 
 /// An alarm that cannot be raised now is raised by the next check.
-async fn raise_alarms(member: &Member, survey: &Survey) {
-    for &culprit in survey.culprits() {
+async fn raise_alarms(member: &Member, comparison: &Survey) {
+    for &culprit in comparison.culprits() {
         alarm::raise(member, culprit).await;
     }
 }

@@ -1,4 +1,4 @@
-//! Drives the [`Audit`] of this member: sends its questions to the peers and acts on its findings.
+//! Drives this member's [`Audit`]: requests digests from the peers and acts on the findings.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,7 +16,6 @@ use super::survey::{Survey, Topic};
 use crate::peer::digests::DigestClient;
 use crate::{Clock, Member, handover};
 
-/// Pause between two rounds.
 const ROUND_PAUSE: Duration = Duration::from_millis(500);
 
 /// How long a diverged leader waits for one successor before it tries the next.
@@ -89,28 +88,28 @@ impl Auditor {
     }
 
     async fn ask_peers(&self, clients: &mut BTreeMap<MemberId, DigestClient>) -> Option<()> {
-        let mut asking = JoinSet::new();
+        let mut requests = JoinSet::new();
         for (peer, span) in self.step(Audit::begin_round).await? {
             let (auditor, mut client) = (self.clone(), clients.remove(&peer).unwrap_or_default());
-            asking.spawn(async move {
+            requests.spawn(async move {
                 auditor.ask_peer(&mut client, peer, span).await;
                 (peer, client)
             });
         }
-        while let Some(asked) = asking.join_next().await {
-            clients.extend(asked.ok());
+        while let Some(result) = requests.join_next().await {
+            clients.extend(result.ok());
         }
         Some(())
     }
 
-    /// Asks one peer until the audit has no further question, or an answer is missing.
+    /// Queries one peer until the audit needs nothing more or a request fails.
     async fn ask_peer(&self, client: &mut DigestClient, peer: MemberId, span: EntrySpan) {
-        let mut question = Some(span);
-        while let (Some(span), Some(links)) = (question, self.member.links())
-            && let Some(answer) = client.ask(links, peer, span).await
+        let mut next_span = Some(span);
+        while let (Some(span), Some(links)) = (next_span, self.member.links())
+            && let Some(response) = client.ask(links, peer, span).await
         {
-            let next = self.step(move |audit, trail, _| audit.answer(trail, peer, answer));
-            question = next.await.flatten();
+            let next = self.step(move |audit, trail, _| audit.answer(trail, peer, response));
+            next_span = next.await.flatten();
         }
     }
 
@@ -156,8 +155,9 @@ impl Auditor {
     }
 }
 
-/// Keeps a diverged member away from clients and from the leadership, where it would send its state to others. The alarm
-/// is raised once: an operator may disarm it to let the healthy majority write again.
+/// Stops a diverged member from serving clients and from leading, since a leader could spread its state
+/// through snapshots. The alarm is raised only once, so an operator can disarm it to let the healthy majority
+/// write again.
 async fn quarantine(member: &Member) {
     member.mark_diverged();
     let local = member.identity().member;

@@ -1,7 +1,7 @@
 //! Compares this member's data with that of its peers, and raises the CORRUPT alarm when they differ.
 //!
-//! `checks` has etcd's three checks, which compare hashes of the whole key history (`survey`) and work with official
-//! members. `digest` compares the result of each log entry among members of ours.
+//! `checks` implements etcd's three checks, which compare hashes of the whole key history (`hash_comparison`)
+//! and work with etcd members. `digest` compares the result of each log entry among Kvorum members.
 
 mod alarm;
 mod checks;

@@ -1,4 +1,4 @@
-//! Collects the HashKV of all members at one revision, and lets them vote.
+//! Collects every member's HashKV at one revision and determines the majority.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,10 +14,10 @@ use super::alarm::WHOLE_CLUSTER;
 use crate::Member;
 use crate::peer::hashes::{self, HashError, PeerHash};
 
-/// Pause before a peer that has not reached the revision is asked again, and before a mismatch is confirmed.
+/// Delay before retrying a lagging peer, and before confirming a mismatch.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// How often a peer that has not reached the revision is asked again.
+/// Retries for a peer that has not reached the revision.
 const RETRIES_MAX: u32 = 3;
 
 /// The hash that members compare.
@@ -25,19 +25,19 @@ const RETRIES_MAX: u32 = 3;
 pub(super) enum Topic {
     /// The hash at this member's current revision.
     Current,
-    /// The same, and peers must not be ahead of a linearizable read on this member.
+    /// Like `Current`, but peers must also not be ahead of a linearizable read on this member.
     Linearizable,
     /// The hash that one of this member's compactions has computed.
     Compaction(HashKv),
 }
 
-/// What a member's answer counts as.
+/// How a member's response counts in the majority vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ballot {
     Hash(u32),
     /// The peer has a revision that this member lacks although it has applied the whole log.
     RevisionAhead,
-    /// The same for the compacted revision.
+    /// Like `RevisionAhead`, for the compact revision.
     CompactionAhead,
 }
 
@@ -45,23 +45,24 @@ pub(super) enum Ballot {
 #[derive(Debug)]
 pub(super) struct Survey {
     pub(super) ours: HashKv,
-    /// The peers whose answers can be compared with `ours`.
+    /// Peers whose hashes are comparable with `local_hash`.
     pub(super) ballots: BTreeMap<MemberId, (Ballot, PeerHash)>,
-    /// The number of other peers.
+    /// Number of peers that could not be compared.
     pub(super) skipped: usize,
     pub(super) tally: Tally,
 }
 
 impl Survey {
-    /// Takes a survey. A mismatch counts only if a second survey blames the same members, so that neither one lost answer nor
-    /// a hash taken during an official member's compaction raises an alarm. Returns `None` if there is no result this time.
-    pub(super) async fn confirmed(member: &Member, topic: Topic) -> Option<Self> {
-        let first = Self::take(member, topic).await?;
+    /// Compares hashes. A mismatch counts only if a second comparison blames the same members, so that
+    /// neither a lost response nor a hash taken during an etcd member's compaction raises an alarm. Returns
+    /// `None` if inconclusive.
+    pub(super) async fn confirmed(member: &Member, target: Topic) -> Option<Self> {
+        let first = Self::take(member, target).await?;
         if first.culprits().is_empty() {
             return Some(first);
         }
         sleep(RETRY_PAUSE).await;
-        let second = Self::take(member, topic).await?;
+        let second = Self::take(member, target).await?;
         let confirms = |id: &MemberId| first.tally == Tally::Split || first.culprits().contains(id);
         second.culprits().iter().all(confirms).then_some(second)
     }
@@ -84,27 +85,27 @@ impl Survey {
         all.filter(|(_, ballot, _)| *ballot != Ballot::Hash(self.ours.hash))
     }
 
-    async fn take(member: &Member, topic: Topic) -> Option<Self> {
-        let failed = |error: &_| warn!(%error, "failed to check hash KV");
+    async fn take(member: &Member, target: Topic) -> Option<Self> {
+        let log_failure = |error: &_| warn!(%error, "failed to check hash KV");
         let keys = member.view();
-        let ours = match topic {
+        let ours = match target {
             Topic::Compaction(hash) => hash,
             _ => member
                 .hash_kv(keys.clone(), 0)
                 .await
-                .inspect_err(failed)
+                .inspect_err(log_failure)
                 .ok()?,
         };
-        let answers = ask_peers(member, ours).await;
+        let responses = ask_peers(member, ours).await;
         let mut newest = None;
-        if let Topic::Linearizable = topic {
-            member.confirm_read().await.inspect_err(failed).ok()?;
+        if let Topic::Linearizable = target {
+            member.confirm_read().await.inspect_err(log_failure).ok()?;
             newest = Some(member.view());
         }
         let (mut ballots, mut skipped) = (BTreeMap::new(), 0);
-        for (peer, answer) in answers {
-            let answer = answer.map_err(|error| error.to_string());
-            match answer.and_then(|it| Ok((ballot(ours, &keys, newest.as_ref(), it)?, it))) {
+        for (peer, response) in responses {
+            let response = response.map_err(|error| error.to_string());
+            match response.and_then(|it| Ok((ballot(ours, &keys, newest.as_ref(), it)?, it))) {
                 Ok(counted) => _ = ballots.insert(peer, counted),
                 Err(reason) => {
                     warn!(peer_id = %peer, revision = ours.revision, reason, "Skipped peer's hash");
@@ -127,7 +128,8 @@ impl Survey {
     }
 }
 
-/// Judges a peer's answer, or says why it cannot be compared. `newest` is a view that has everything the peer can have.
+/// Converts a peer's hash into a vote, or explains why it is not comparable. `newest` is a view at least as
+/// recent as any healthy peer's.
 fn ballot(
     ours: HashKv,
     keys: &View,
@@ -158,33 +160,34 @@ fn ballot(
 }
 
 async fn ask_peers(member: &Member, ours: HashKv) -> Vec<(MemberId, Result<PeerHash, HashError>)> {
-    // Asked for the compacted revision, peers return the hash from before the compaction. 0 gets that of the present data.
+    // For the compact revision, peers return the hash from before the compaction. Revision 0 hashes the
+    // current data.
     let is_compacted = ours.revision == ours.compact_revision;
     let revision = if is_compacted { 0 } else { ours.revision };
-    let mut asking = JoinSet::new();
+    let mut requests = JoinSet::new();
     let cluster = member.read_view().cluster;
     for peer in cluster.roster.members() {
         let (member, id, urls) = (member.clone(), peer.id(), peer.peer_urls.clone());
         if id != member.identity().member {
-            asking.spawn(async move { (id, ask_peer(&member, &urls, revision).await) });
+            requests.spawn(async move { (id, ask_peer(&member, &urls, revision).await) });
         }
     }
-    let mut answers = Vec::new();
-    while let Some(answer) = asking.join_next().await {
+    let mut responses = Vec::new();
+    while let Some(response) = requests.join_next().await {
         // Tasks are canceled only when the process exits.
-        answers.extend(answer.ok());
+        responses.extend(response.ok());
     }
-    answers
+    responses
 }
 
 async fn ask_peer(member: &Member, urls: &[String], revision: i64) -> Result<PeerHash, HashError> {
     let (dialer, cluster) = (member.dialer(), member.identity().cluster);
-    let limit = member.settings().request_timeout;
+    let timeout = member.settings().request_timeout;
     let mut retries = 0;
     loop {
-        match hashes::ask(&dialer, urls, cluster, revision, limit).await {
+        match hashes::ask(&dialer, urls, cluster, revision, timeout).await {
             Err(HashError::Behind) if retries < RETRIES_MAX => retries += 1,
-            answer => return answer,
+            result => return result,
         }
         sleep(RETRY_PAUSE).await;
     }

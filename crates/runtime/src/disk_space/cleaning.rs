@@ -1,7 +1,7 @@
-//! Frees the space of files of the state that others have taken the place of.
+//! Frees the space held by retired segments.
 //!
-//! Such a file goes when a checkpoint no longer lists it and nobody reads in it any more. Usually the next write sees to
-//! both, but a member whose disk is full takes none.
+//! A segment is deleted once no checkpoint lists it and no view reads from it. Normally later writes bring
+//! about both, but a member with a full disk accepts no writes.
 
 use std::time::{Duration, Instant};
 
@@ -15,22 +15,20 @@ use tokio::time::timeout;
 
 use crate::Member;
 
-/// Time between two of these checkpoints.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long a member that may have no leader is waited for.
+/// Bounds the wait in case the cluster has no leader.
 const LIMIT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(super) struct Cleaner {
-    /// The last round, and when it began.
+    /// Start time and task of the latest cleanup.
     last: Option<(Instant, JoinHandle<()>)>,
 }
 
 impl Cleaner {
-    /// Begins the next round when it is time.
     pub(super) fn clean(&mut self, member: &Member) {
-        let is_early = |(began, round): &(Instant, JoinHandle<()>)| {
-            began.elapsed() < PAUSE || !round.is_finished()
+        let is_early = |(started, task): &(Instant, JoinHandle<()>)| {
+            started.elapsed() < PAUSE || !task.is_finished()
         };
         if !self.last.as_ref().is_some_and(is_early) && member.has_leader() {
             self.last = Some((Instant::now(), tokio::spawn(clean(member.clone()))));
@@ -39,17 +37,17 @@ impl Cleaner {
 }
 
 async fn clean(member: Member) {
-    let (found, replaced) = oneshot::channel();
-    member.inspect(move |core, _| _ = found.send(core.apply().segment_counts().retired));
-    if replaced.await.unwrap_or(0) > 0 {
-        // A checkpoint needs an entry that the last one has not seen. A question about alarms changes nothing.
+    let (sender, retired_count) = oneshot::channel();
+    member.inspect(move |core, _| _ = sender.send(core.apply().segment_counts().retired));
+    if retired_count.await.unwrap_or(0) > 0 {
+        // A checkpoint needs at least one new entry. Listing alarms adds one without changing anything.
         let (done, is_done) = oneshot::channel();
-        let question = Payload::Alarm(AlarmRequest::default());
-        member.propose_inside(question, move |_| _ = done.send(()));
+        let no_op = Payload::Alarm(AlarmRequest::default());
+        member.propose_inside(no_op, move |_| _ = done.send(()));
         let _ = timeout(LIMIT, is_done).await;
         member.tell_machines(core::Input::Checkpoint);
     }
-    // The watchers read in the state of the last event.
+    // Watchers hold the view of the last event, which pins its segments.
     let view = member.view();
     let newer = watch::Input::Compacted { view };
     member.watch().input(newer, None);

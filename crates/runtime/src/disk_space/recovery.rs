@@ -1,5 +1,5 @@
-//! Carries out what [`Recovery`] decides: a full store becomes writable again without an operator. And tells the log whose
-//! NOSPACE alarm keeps clients from writing.
+//! Executes the decisions of [`Recovery`], which makes a full store writable again without an operator. Also
+//! logs which member's NOSPACE alarm is blocking writes.
 
 use std::time::Duration;
 
@@ -14,20 +14,19 @@ use tracing::{info, warn};
 use crate::Member;
 use crate::clock::Clock;
 
-/// How long the machines may take to defragment. They only count anew, so this is for a member that hangs.
+/// Defragmentation only recomputes sizes, so this expires only if the member hangs.
 const SHRINK_LIMIT: Duration = Duration::from_secs(5);
 
-/// Looks after the quota of one member.
 #[derive(Debug)]
 pub(super) struct Recoverer {
     recovery: Recovery,
     clock: Clock,
-    /// Members whose alarm is in the log.
+    /// Members whose alarm has already been logged.
     reported: Vec<MemberId>,
 }
 
 impl Recoverer {
-    /// `was_disk_short`: the last run ended with a disk that was nearly full.
+    /// `was_disk_short` is true if the previous run ended with a nearly full disk.
     pub(super) fn new(was_disk_short: bool) -> Self {
         Self {
             recovery: Recovery::new(was_disk_short),
@@ -37,7 +36,7 @@ impl Recoverer {
     }
 
     pub(super) fn look(&mut self, member: &Member, is_disk_short: bool) {
-        // Before there is a leader the alarms may not be known yet, and nobody could clear one.
+        // Without a leader, the alarms may be out of date and cannot be cleared.
         if !member.has_leader() {
             return;
         }
@@ -55,7 +54,7 @@ impl Recoverer {
         });
     }
 
-    fn report(&mut self, this: MemberId, usage: &Usage, alarms: Vec<MemberId>) {
+    fn report(&mut self, local: MemberId, usage: &Usage, alarms: Vec<MemberId>) {
         if alarms == self.reported {
             return;
         }
@@ -63,11 +62,11 @@ impl Recoverer {
             .iter()
             .filter(|member| !self.reported.contains(member))
         {
-            if *member != this {
+            if *member != local {
                 warn!(
                     %member,
                     "member {member} has no space left (alarm NOSPACE): all members refuse writes with \"database space \
-                     exceeded\" until the alarm is cleared; the log of that member says more"
+                     exceeded\" until the alarm is cleared; see that member's log for details"
                 );
             } else if !usage.is_disk_short {
                 let (in_use_mb, quota) = (usage.in_use_bytes / 1_000_000, usage.quota.shown());
@@ -87,7 +86,7 @@ impl Recoverer {
     }
 }
 
-/// What there is to decide by, and the members with an alarm.
+/// Returns the current usage and the members with a NOSPACE alarm.
 fn usage(member: &Member, is_disk_short: bool) -> (Usage, Vec<MemberId>) {
     member.look(|view| {
         let sizes = view.keys.sizes();
@@ -105,7 +104,7 @@ fn usage(member: &Member, is_disk_short: bool) -> (Usage, Vec<MemberId>) {
     })
 }
 
-/// Lets the reported size follow what is in use, as `defrag` does.
+/// Shrinks the reported size to the size in use, as `defrag` does.
 async fn shrink(member: &Member) {
     let (done, is_done) = oneshot::channel();
     member.defragment(move || _ = done.send(()));

@@ -1,4 +1,4 @@
-//! What background tasks need from the member.
+//! Member operations used by background tasks.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::Member;
 
-/// Hashes that are computed at once for corruption checks. Further ones wait.
+/// Further hashes for corruption checks wait for a free slot.
 const HASHES_AT_ONCE_MAX: usize = 2;
 
 const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -44,7 +44,8 @@ impl Member {
         self.propose_as(Principal::ANONYMOUS, payload).await
     }
 
-    /// Sleeps for one `interval` after another until this member leads. Returns false if it stops instead.
+    /// Sleeps for at least one `interval`, and keeps sleeping until this member leads. Returns false on
+    /// shutdown.
     pub(crate) async fn next_turn_as_leader(&self, interval: Duration) -> bool {
         loop {
             sleep(interval).await;

@@ -1,4 +1,4 @@
-//! Questions about leases, which the leader's deadlines answer.
+//! Lease requests that need the deadlines kept by the leader.
 
 use bytes::Bytes;
 use kvorum_member::apply::RequestError;
@@ -13,35 +13,35 @@ use crate::turn::commands_of;
 use crate::waiters::{LeaseAnswer, LeaseWaiter};
 
 impl Member {
-    /// An id for a lease whose client left the choice to the server.
+    /// Generates a lease id for a client that did not supply one.
     #[must_use]
     pub fn next_lease_id(&self) -> LeaseId {
         self.0.request_ids.next_lease()
     }
 
-    /// Asks about a lease; `then` runs on the core thread.
+    /// Sends a lease request. `callback` runs on the core thread.
     pub fn ask_lease(
         &self,
         id: LeaseId,
-        ask: LeaseQuestion,
-        then: impl FnOnce(LeaseAnswer) + Send + 'static,
+        make_input: LeaseQuestion,
+        callback: impl FnOnce(LeaseAnswer) + Send + 'static,
     ) {
-        let then = LeaseWaiter::Other(Box::new(then));
-        self.0.queue.send(Command::Lease { id, ask, then });
+        let callback = LeaseWaiter::Other(Box::new(callback));
+        self.0.queue.send(Command::Lease { id, ask: make_input, then: callback });
     }
 
-    /// Asks about a lease at the end of `turn`; `then` gets the answer on the core thread.
+    /// Queues a lease request for the end of `turn`. `waiter` gets the response on the core thread.
     pub fn ask_lease_for(
         &self,
         turn: &mut Turn,
         id: LeaseId,
-        ask: LeaseQuestion,
-        then: LeaseWaiter,
+        make_input: LeaseQuestion,
+        waiter: LeaseWaiter,
     ) {
-        commands_of(turn).push(Command::Lease { id, ask, then });
+        commands_of(turn).push(Command::Lease { id, ask: make_input, then: waiter });
     }
 
-    /// Asks about a lease and waits for the answer.
+    /// Sends a lease request and waits for the response.
     ///
     /// # Errors
     ///
@@ -49,10 +49,10 @@ impl Member {
     pub(crate) async fn lease_answer(
         &self,
         id: LeaseId,
-        ask: LeaseQuestion,
+        make_input: LeaseQuestion,
     ) -> Result<lease::Output, RequestError> {
         let (sender, receiver) = oneshot::channel();
-        self.ask_lease(id, ask, move |answer| _ = sender.send(answer));
+        self.ask_lease(id, make_input, move |response| _ = sender.send(response));
         receiver.await.unwrap_or(Err(RequestError::Stopped))
     }
 

@@ -1,4 +1,4 @@
-//! The way from a member to its peers.
+//! Access to a member's peer connections.
 
 use kvorum_proto::ids::MemberId;
 
@@ -23,7 +23,7 @@ impl Member {
             .is_some_and(|links| links.active_since(peer).is_some())
     }
 
-    /// Opens connections to other members. While this one is starting, it has no TLS settings.
+    /// Returns the dialer for peer connections. During startup it has no TLS settings.
     pub fn dialer(&self) -> Dialer {
         let links = self.links();
         links

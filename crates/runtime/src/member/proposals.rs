@@ -33,39 +33,40 @@ impl Member {
         bytes_max: usize,
         reply: ReplySink,
     ) {
-        let asked = match message {
+        let request = match message {
             Some(message) => Asked::Sent(payload, message),
             None => Asked::Made(payload.clone()),
         };
         let waiter = Waiter::Client(reply);
-        self.add_proposal(commands_of(turn), principal, asked, bytes_max, waiter);
+        self.add_proposal(commands_of(turn), principal, request, bytes_max, waiter);
     }
 
-    /// Proposes a request in the name of `principal` at once. The future yields its result and may be dropped.
+    /// Immediately proposes a request on behalf of `principal`. The future yields the result and may be
+    /// dropped.
     pub fn propose_as(
         &self,
         principal: Principal<'_>,
         payload: Payload,
     ) -> impl Future<Output = Result<Response, RequestError>> + use<> {
         let (sender, receiver) = oneshot::channel();
-        let then = move |outcome| _ = sender.send(outcome);
-        self.propose_now(principal, payload, Waiter::Inside(Box::new(then)));
+        let callback = move |outcome| _ = sender.send(outcome);
+        self.propose_now(principal, payload, Waiter::Inside(Box::new(callback)));
         async move { receiver.await.unwrap_or(Err(RequestError::Stopped)) }
     }
 
-    /// Proposes, at once, a request of the server that needs no permission.
+    /// Immediately proposes a server-originated request that needs no permission.
     pub fn propose_inside(
         &self,
         payload: Payload,
-        then: impl FnOnce(Result<Response, RequestError>) + Send + 'static,
+        callback: impl FnOnce(Result<Response, RequestError>) + Send + 'static,
     ) {
-        let waiter = Waiter::Inside(Box::new(then));
+        let waiter = Waiter::Inside(Box::new(callback));
         self.propose_now(Principal::ANONYMOUS, payload, waiter);
     }
 
     fn propose_now(&self, principal: Principal<'_>, payload: Payload, waiter: Waiter) {
-        let (mut commands, asked) = (Vec::new(), Asked::Made(payload));
-        self.add_proposal(&mut commands, principal, asked, usize::MAX, waiter);
+        let (mut commands, request) = (Vec::new(), Asked::Made(payload));
+        self.add_proposal(&mut commands, principal, request, usize::MAX, waiter);
         for command in commands {
             self.0.queue.send(command);
         }
@@ -77,11 +78,11 @@ impl Member {
         &self,
         commands: &mut Vec<Command>,
         principal: Principal<'_>,
-        asked: Asked<'_>,
+        request: Asked<'_>,
         bytes_max: usize,
         waiter: Waiter,
     ) {
-        let cost = quota::cost(asked.payload());
+        let cost = quota::cost(request.payload());
         // A full disk counts as an exhausted quota.
         let quota = match self.0.disk_short.load(Ordering::Relaxed) {
             true => Quota::Bytes(0),
@@ -91,40 +92,40 @@ impl Member {
             commands.extend(self.no_space_alarm());
             return waiter.refuse(full);
         }
-        commands.extend(self.proposal_beyond_quota(principal, asked, bytes_max, waiter));
+        commands.extend(self.proposal_beyond_quota(principal, request, bytes_max, waiter));
     }
 
     fn proposal_beyond_quota(
         &self,
         principal: Principal<'_>,
-        asked: Asked<'_>,
+        request: Asked<'_>,
         bytes_max: usize,
         waiter: Waiter,
     ) -> Option<Command> {
-        let proposed = Proposed {
+        let pending = Proposed {
             waiter,
-            kind: measure::kind(asked.payload()),
+            kind: measure::kind(request.payload()),
             since: Instant::now(),
         };
         let id = self.0.request_ids.next();
-        let data = asked.entry(principal.to_header(id));
+        let data = request.entry(principal.to_header(id));
         match check::proposal(data.len(), bytes_max) {
-            Ok(()) => Some(Command::Propose { id, data, proposed }),
+            Ok(()) => Some(Command::Propose { id, data, proposed: pending }),
             Err(error) => {
-                proposed.waiter.refuse(error);
+                pending.waiter.refuse(error);
                 None
             }
         }
     }
 
-    /// Records whether the disk is full. A full disk raises the alarm of the whole cluster, since every member stores
-    /// what the others accept.
-    pub(crate) fn set_disk_short(&self, is_short: bool) {
-        let was_short = self.0.disk_short.swap(is_short, Ordering::Relaxed);
-        if is_short != was_short {
-            self.tell_machines(core::Input::DiskShort(is_short));
+    /// Records whether disk space is low. If so, raises the cluster-wide alarm, since every member must store
+    /// every write.
+    pub(crate) fn set_disk_short(&self, is_low: bool) {
+        let was_low = self.0.disk_short.swap(is_low, Ordering::Relaxed);
+        if is_low != was_low {
+            self.tell_machines(core::Input::DiskShort(is_low));
         }
-        if is_short
+        if is_low
             && self.has_leader()
             && let Some(alarm) = self.no_space_alarm()
         {
@@ -144,29 +145,29 @@ impl Member {
         }
         let alarm = quota::alarm(self.identity().member);
         let waiter = Waiter::Inside(Box::new(|_| {}));
-        let asked = Asked::Made(Payload::Alarm(alarm));
-        self.proposal_beyond_quota(Principal::ANONYMOUS, asked, usize::MAX, waiter)
+        let request = Asked::Made(Payload::Alarm(alarm));
+        self.proposal_beyond_quota(Principal::ANONYMOUS, request, usize::MAX, waiter)
     }
 
-    /// Proposes a membership change and waits for the list of members after it.
+    /// Proposes a membership change and returns the resulting member list.
     ///
     /// # Errors
     ///
-    /// The reason for a refusal, or an error that leaves the outcome open.
+    /// The change was rejected, or its outcome is unknown.
     pub(crate) async fn propose_change(&self, change: Change) -> Result<Response, RequestError> {
         let id = self.0.request_ids.next();
         let change = change.to_wire(id.0, &self.read_view().cluster.roster);
         let (sender, receiver) = oneshot::channel();
-        let then = move |outcome| _ = sender.send(outcome);
-        let proposed = Proposed {
-            waiter: Waiter::Inside(Box::new(then)),
+        let callback = move |outcome| _ = sender.send(outcome);
+        let pending = Proposed {
+            waiter: Waiter::Inside(Box::new(callback)),
             kind: "ConfChange",
             since: Instant::now(),
         };
         self.0.queue.send(Command::ProposeChange {
             id,
             change,
-            proposed,
+            proposed: pending,
         });
         receiver.await.unwrap_or(Err(RequestError::Stopped))
     }

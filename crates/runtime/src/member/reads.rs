@@ -1,4 +1,4 @@
-//! Linearizable reads: a member confirms that its newest view is current before it answers from it.
+//! Linearizable reads: a member confirms that its latest view is current before reading from it.
 
 use kvorum_member::apply::RequestError;
 use kvorum_transport::Turn;
@@ -9,29 +9,29 @@ use crate::command::Command;
 use crate::turn::commands_of;
 
 impl Member {
-    /// Asks at the end of `turn` whether reading the newest view is linearizable, and calls `then` when it is. `then`
-    /// runs here or on the core thread and must return at once.
+    /// Requests a read index at the end of `turn`, and calls `callback` once the latest view is safe to read.
+    /// `callback` runs on this thread or the core thread and must not block.
     pub fn read_index(
         &self,
         turn: &mut Turn,
-        then: impl FnOnce(Result<(), RequestError>) + Send + 'static,
+        callback: impl FnOnce(Result<(), RequestError>) + Send + 'static,
     ) {
         if self.reads_at_once() {
-            return then(Ok(()));
+            return callback(Ok(()));
         }
-        commands_of(turn).push(Command::Read(Box::new(then)));
+        commands_of(turn).push(Command::Read(Box::new(callback)));
     }
 
     /// Like [`read_index`](Self::read_index), outside of a connection's turn.
-    pub fn read_index_now(&self, then: impl FnOnce(Result<(), RequestError>) + Send + 'static) {
-        self.in_turn(|turn| self.read_index(turn, then));
+    pub fn read_index_now(&self, callback: impl FnOnce(Result<(), RequestError>) + Send + 'static) {
+        self.in_turn(|turn| self.read_index(turn, callback));
     }
 
     /// Waits until reading the newest view is linearizable.
     ///
     /// # Errors
     ///
-    /// The reason why it cannot be confirmed.
+    /// The read index request failed or timed out.
     pub async fn confirm_read(&self) -> Result<(), RequestError> {
         let (sender, receiver) = oneshot::channel();
         self.read_index_now(move |confirmed| _ = sender.send(confirmed));

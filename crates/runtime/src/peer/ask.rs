@@ -1,4 +1,4 @@
-//! Questions to other members beside raft: who belongs to the cluster, which version they are, leases, promotions.
+//! Non-Raft requests to peers: member lists, versions, leases and promotions.
 
 use std::io;
 use std::time::Duration;
@@ -19,13 +19,12 @@ use super::Dialer;
 use super::contact::DIAL_TIMEOUT;
 use kvorum_transport::{AnswerBody, IncomingResponse, OutgoingRequest};
 
-/// Longest answer, in bytes: a list of members, or the keys of a lease.
+/// Large enough for a member list or all keys of a lease.
 const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// The header line with [`Listed::founding_revision`].
+/// Carries [`Listed::founding_revision`].
 pub(crate) const FOUNDING_REVISION: &str = "x-kvorum-founding-revision";
 
-/// A member's answer.
 pub(super) struct Answer {
     pub(super) status: u16,
     pub(super) cluster: Option<ClusterId>,
@@ -40,7 +39,7 @@ async fn ask(
     method: &'static str,
     path: String,
     body: Vec<u8>,
-    limit: Duration,
+    time_limit: Duration,
 ) -> io::Result<Answer> {
     let mut headers = Vec::new();
     if !body.is_empty() {
@@ -52,18 +51,18 @@ async fn ask(
         headers,
         body: AnswerBody::Whole(body.into()),
     };
-    send(dialer, url, request, limit).await
+    send(dialer, url, request, time_limit).await
 }
 
-/// Sends one request on a connection of its own, and waits at most `limit` for the whole answer.
+/// Sends one request on a new connection. `time_limit` covers dialing and the whole response.
 pub(super) async fn send(
     dialer: &Dialer,
     url: &str,
     request: OutgoingRequest,
-    limit: Duration,
+    time_limit: Duration,
 ) -> io::Result<Answer> {
-    let asked = async {
-        let mut connection = dialer.dial(url, limit.min(DIAL_TIMEOUT)).await?;
+    let exchange = async {
+        let mut connection = dialer.dial(url, time_limit.min(DIAL_TIMEOUT)).await?;
         let response = connection.send(request).await?;
         let (status, cluster) = (response.status, cluster_of(&response));
         let founding_revision = response.header(FOUNDING_REVISION);
@@ -76,8 +75,8 @@ pub(super) async fn send(
             body: body.map_err(io::Error::other)?,
         })
     };
-    let late = |_| io::Error::from(io::ErrorKind::TimedOut);
-    timeout(limit, asked).await.map_err(late)?
+    let timed_out = |_| io::Error::from(io::ErrorKind::TimedOut);
+    timeout(time_limit, exchange).await.map_err(timed_out)?
 }
 
 fn cluster_of(response: &IncomingResponse) -> Option<ClusterId> {
@@ -85,94 +84,88 @@ fn cluster_of(response: &IncomingResponse) -> Option<ClusterId> {
     u64::from_str_radix(id, 16).ok().map(ClusterId)
 }
 
-pub(super) fn unexpected(answer: &Answer) -> io::Error {
-    let text = String::from_utf8_lossy(&answer.body);
-    io::Error::other(format!("status {}: {}", answer.status, text.trim()))
+pub(super) fn unexpected(response: &Answer) -> io::Error {
+    let text = String::from_utf8_lossy(&response.body);
+    io::Error::other(format!("status {}: {}", response.status, text.trim()))
 }
 
-/// What a member says of its cluster.
 pub(crate) struct Listed {
-    /// The cluster.
     pub(crate) cluster: ClusterId,
-    /// Its members.
     pub(crate) members: Vec<Member>,
-    /// The revision that it begins with, while the member has nothing but that; official members do not tell.
+    /// The peer's initial revision, if its log has only the founding entries. etcd members do not report it.
     pub(crate) founding_revision: Option<i64>,
 }
 
-/// The members as the one at `url` knows them, and the cluster.
+/// Fetches the cluster id and member list from the peer at `url`.
 ///
 /// # Errors
-/// It cannot be reached or answers something else.
-pub(crate) async fn members(dialer: &Dialer, url: &str, limit: Duration) -> io::Result<Listed> {
-    let answer = ask(dialer, url, "GET", "/members".to_owned(), Vec::new(), limit).await?;
-    match (answer.status, answer.cluster) {
+/// The peer is unreachable or its response is invalid.
+pub(crate) async fn members(dialer: &Dialer, url: &str, time_limit: Duration) -> io::Result<Listed> {
+    let response = ask(dialer, url, "GET", "/members".to_owned(), Vec::new(), time_limit).await?;
+    match (response.status, response.cluster) {
         (200, Some(cluster)) => Ok(Listed {
             cluster,
-            members: serde_json::from_slice(&answer.body)?,
-            founding_revision: answer.founding_revision,
+            members: serde_json::from_slice(&response.body)?,
+            founding_revision: response.founding_revision,
         }),
-        (200, None) => Err(io::Error::other("an answer without the id of a cluster")),
-        _ => Err(unexpected(&answer)),
+        (200, None) => Err(io::Error::other("response has no cluster ID")),
+        _ => Err(unexpected(&response)),
     }
 }
 
-/// Where a member of ours tells its entries, before the index.
+/// Path prefix for fetching a log entry by index. Only Kvorum members serve it.
 pub(crate) const ENTRY_PATH: &str = "/kvorum/entry/";
 
-/// The newest committed entry up to an index that the member at `url` has in memory, and its cluster. `None` when it has none,
-/// or is an official one.
+/// Fetches the peer's cluster id and its latest in-memory committed entry at or below `up_to`. Returns `None`
+/// if it has no such entry or runs etcd.
 ///
 /// # Errors
-/// It cannot be reached or answers something else.
+/// The peer is unreachable or its response is invalid.
 pub(crate) async fn entry(
     dialer: &Dialer,
     url: &str,
     up_to: LogIndex,
-    limit: Duration,
+    time_limit: Duration,
 ) -> io::Result<Option<(ClusterId, raftpb::Entry)>> {
     let path = format!("{ENTRY_PATH}{}", up_to.0);
-    let answer = ask(dialer, url, "GET", path, Vec::new(), limit).await?;
-    match (answer.status, answer.cluster) {
-        (200, Some(cluster)) => Ok(Some((cluster, raftpb::Entry::decode(answer.body)?))),
+    let response = ask(dialer, url, "GET", path, Vec::new(), time_limit).await?;
+    match (response.status, response.cluster) {
+        (200, Some(cluster)) => Ok(Some((cluster, raftpb::Entry::decode(response.body)?))),
         (404, _) => Ok(None),
-        _ => Err(unexpected(&answer)),
+        _ => Err(unexpected(&response)),
     }
 }
 
-/// What a member says of its versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Versions {
-    /// Of the server.
     pub(crate) server: Version,
-    /// Of its cluster, when it is decided.
+    /// `None` until the cluster version has been decided.
     pub(crate) cluster: Option<Version>,
 }
 
-/// Asks for the versions of the member at `url`.
+/// Fetches the server and cluster versions from the peer at `url`.
 ///
 /// # Errors
-/// It cannot be reached or answers something else.
-pub(crate) async fn versions(dialer: &Dialer, url: &str, limit: Duration) -> io::Result<Versions> {
-    let answer = ask(dialer, url, "GET", "/version".to_owned(), Vec::new(), limit).await?;
-    if answer.status != 200 {
-        return Err(unexpected(&answer));
+/// The peer is unreachable or its response is invalid.
+pub(crate) async fn versions(dialer: &Dialer, url: &str, time_limit: Duration) -> io::Result<Versions> {
+    let response = ask(dialer, url, "GET", "/version".to_owned(), Vec::new(), time_limit).await?;
+    if response.status != 200 {
+        return Err(unexpected(&response));
     }
-    let fields: serde_json::Value = serde_json::from_slice(&answer.body)?;
+    let fields: serde_json::Value = serde_json::from_slice(&response.body)?;
     let version = |name: &str| fields.get(name)?.as_str()?.parse::<Version>().ok();
-    let server = version("etcdserver").ok_or_else(|| io::Error::other("no version in the answer"));
+    let server = version("etcdserver").ok_or_else(|| io::Error::other("response has no server version"));
     Ok(Versions {
         server: server?,
         cluster: version("etcdcluster"),
     })
 }
 
-/// Why a question about a lease has no answer.
 #[derive(Debug)]
 pub(crate) enum LeaseError {
-    /// The member does not know the lease, and it counts.
+    /// The lease does not exist. This is final.
     NotFound,
-    /// Another member may know better.
+    /// Another attempt, possibly on another member, may succeed.
     Other,
 }
 
@@ -187,17 +180,17 @@ async fn ask_about_lease<M: prost::Message + Default>(
     url: &str,
     path: &str,
     body: Vec<u8>,
-    limit: Duration,
+    time_limit: Duration,
 ) -> Result<M, LeaseError> {
-    let answer = ask(dialer, url, "POST", path.to_owned(), body, limit).await?;
-    match answer.status {
-        200 => M::decode(answer.body).map_err(|_| LeaseError::Other),
+    let response = ask(dialer, url, "POST", path.to_owned(), body, time_limit).await?;
+    match response.status {
+        200 => M::decode(response.body).map_err(|_| LeaseError::Other),
         404 => Err(LeaseError::NotFound),
         _ => Err(LeaseError::Other),
     }
 }
 
-/// Keeps a lease alive at the member at `url`: its lifetime in seconds.
+/// Renews a lease on the peer at `url` and returns its TTL in seconds.
 ///
 /// # Errors
 /// See [`LeaseError`].
@@ -205,15 +198,15 @@ pub(crate) async fn keep_alive(
     dialer: &Dialer,
     url: &str,
     id: LeaseId,
-    limit: Duration,
+    time_limit: Duration,
 ) -> Result<i64, LeaseError> {
     let body = LeaseKeepAliveRequest { id: id.0 }.encode_to_vec();
-    let answer: LeaseKeepAliveResponse =
-        ask_about_lease(dialer, url, "/leases", body, limit).await?;
-    Ok(answer.ttl)
+    let response: LeaseKeepAliveResponse =
+        ask_about_lease(dialer, url, "/leases", body, time_limit).await?;
+    Ok(response.ttl)
 }
 
-/// Asks the member at `url` how long a lease has to live.
+/// Fetches a lease's remaining TTL from the peer at `url`.
 ///
 /// # Errors
 /// See [`LeaseError`].
@@ -221,24 +214,24 @@ pub(crate) async fn time_to_live(
     dialer: &Dialer,
     url: &str,
     request: LeaseTimeToLiveRequest,
-    limit: Duration,
+    time_limit: Duration,
 ) -> Result<LeaseTimeToLiveResponse, LeaseError> {
     let body = LeaseInternalRequest {
         lease_time_to_live_request: Some(request),
     };
     let body = body.encode_to_vec();
-    let answer: LeaseInternalResponse =
-        ask_about_lease(dialer, url, "/leases/internal", body, limit).await?;
-    answer.lease_time_to_live_response.ok_or(LeaseError::Other)
+    let response: LeaseInternalResponse =
+        ask_about_lease(dialer, url, "/leases/internal", body, time_limit).await?;
+    response.lease_time_to_live_response.ok_or(LeaseError::Other)
 }
 
-/// Passes a promotion on to the leader at `url`; `None` when it has no answer that counts.
+/// Forwards a promotion to the leader at `url`. Returns `None` if the attempt should be retried.
 pub(crate) async fn promote(
     dialer: &Dialer,
     url: &str,
     id: MemberId,
     token: Option<&[u8]>,
-    limit: Duration,
+    time_limit: Duration,
 ) -> Option<Result<Vec<Member>, RequestError>> {
     let token = token.map(|token| ("Authorization", String::from_utf8_lossy(token).into()));
     let request = OutgoingRequest {
@@ -247,10 +240,10 @@ pub(crate) async fn promote(
         headers: token.into_iter().collect(),
         body: AnswerBody::Whole(Bytes::new()),
     };
-    let answer = send(dialer, url, request, limit).await.ok()?;
-    let text = String::from_utf8_lossy(&answer.body);
-    match answer.status {
-        200 => serde_json::from_slice(&answer.body).ok().map(Ok),
+    let response = send(dialer, url, request, time_limit).await.ok()?;
+    let text = String::from_utf8_lossy(&response.body);
+    match response.status {
+        200 => serde_json::from_slice(&response.body).ok().map(Ok),
         404 => Some(Err(RequestError::MemberNotFound)),
         412 if text.contains("in sync with leader") => Some(Err(RequestError::LearnerNotReady)),
         412 => Some(Err(RequestError::MemberNotLearner)),

@@ -1,4 +1,4 @@
-//! Where a peer is, and how it is spoken to.
+//! Peer URLs, dialing and request headers.
 
 use std::io;
 use std::net::IpAddr;
@@ -12,15 +12,14 @@ use super::Local;
 use kvorum_config::Url;
 use kvorum_transport::{Address, HttpConnection, TlsClient};
 
-/// Time for a connection to be opened.
-/// Source: etcd v3.7.1 `server/config/config.go`, `peerDialTimeout`: 1 s and one election time-out.
+/// Source: etcd v3.7.1 `server/config/config.go`, `peerDialTimeout`: 1 s plus one election timeout.
 pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The oldest version of a cluster that this release can be part of.
+/// The oldest cluster version that this release supports.
 /// Source: etcd v3.7.1 `api/version/version.go`, `MinClusterVersion`.
 pub const MIN_CLUSTER_VERSION: &str = "3.0.0";
 
-/// The URLs of one peer. One of them is in use; a failure turns to the next.
+/// A peer's URLs. One is in use at a time, and a failure advances to the next.
 #[derive(Debug)]
 pub(super) struct Contact(Mutex<Urls>);
 
@@ -44,22 +43,22 @@ impl Contact {
     }
 
     pub(super) fn update(&self, urls: Vec<String>) {
-        let mut held = self.lock();
-        if held.list != urls {
-            *held = Urls {
+        let mut state = self.lock();
+        if state.list != urls {
+            *state = Urls {
                 list: urls,
                 picked: 0,
             };
         }
     }
 
-    /// The URL in use; empty when there is none.
+    /// Returns an empty string if the peer has no URLs.
     pub(super) fn picked(&self) -> String {
         let urls = self.lock();
         urls.list.get(urls.picked).cloned().unwrap_or_default()
     }
 
-    /// Turns to the next URL, unless somebody has done so already.
+    /// Advances to the next URL, unless another task already has.
     fn failed(&self, url: &str) {
         let mut urls = self.lock();
         if urls.list.get(urls.picked).is_some_and(|used| used == url) {
@@ -81,7 +80,7 @@ impl Contact {
     }
 }
 
-/// How members are called, with TLS where their URLs say so. Clones are the same.
+/// Opens connections to peers, using TLS if the URL scheme requires it. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Dialer {
     tls: Arc<TlsClient>,
@@ -100,8 +99,8 @@ impl Dialer {
     /// Opens a connection to a URL.
     ///
     /// # Errors
-    /// A URL that is none, and those of [`HttpConnection::open`].
-    pub async fn dial(&self, url: &str, limit: Duration) -> io::Result<HttpConnection> {
+    /// The URL is invalid, or [`HttpConnection::open`] fails.
+    pub async fn dial(&self, url: &str, timeout: Duration) -> io::Result<HttpConnection> {
         let invalid = |error| io::Error::new(io::ErrorKind::InvalidInput, format!("{error}"));
         let url = Url::parse(url).map_err(invalid)?;
         let (address, host) = if url.is_unix() {
@@ -116,12 +115,12 @@ impl Dialer {
             url.host().split('%').next().unwrap_or_default()
         };
         let tls = url.is_tls().then_some((&*self.tls, name));
-        let opened = HttpConnection::open(&address, self.source, &host, limit, tls).await;
+        let opened = HttpConnection::open(&address, self.source, &host, timeout, tls).await;
         opened.map_err(|error| cannot_dial(&url, &error))
     }
 }
 
-/// Why there is no connection, with the address and in the words of Go's network library: people and scripts look for them.
+/// Words the error like Go's `net` package, because operators and scripts search for those messages.
 fn cannot_dial(url: &Url, error: &io::Error) -> io::Error {
     let network = if url.is_unix() { "unix" } else { "tcp" };
     let reason = match error.kind() {
@@ -135,7 +134,7 @@ fn cannot_dial(url: &Url, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), text)
 }
 
-/// The header lines that say who asks, to `to` if that is known.
+/// Headers that identify the sender and, if known, the recipient.
 pub(super) fn headers(local: &Local, to: Option<MemberId>) -> Vec<(&'static str, String)> {
     let mut headers = vec![
         ("X-Server-From", local.identity.member.to_string()),

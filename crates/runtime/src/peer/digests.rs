@@ -16,15 +16,15 @@ use super::{Links, contact};
 
 pub(crate) const PATH: &str = "/kvorum/digest";
 
-/// The status with which a member answers once it knows that it has diverged.
+/// The HTTP status returned by a member that knows it has diverged.
 pub(crate) const STATUS_DIVERGED: u16 = 409;
 
-/// Time for an answer. A hung peer delays each round by this much.
+/// A hung peer delays each comparison by this much.
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 
 const ANSWER_BYTES_MAX: usize = 4096;
 
-/// Asks one peer for digests, on a connection that stays open.
+/// Fetches digests from one peer over a persistent connection.
 #[derive(Debug, Default)]
 pub(crate) struct DigestClient(Option<HttpConnection>);
 
@@ -58,7 +58,7 @@ impl DigestClient {
         let response = timeout(ANSWER_LIMIT, connection.send(request)).await??;
         let body = timeout(ANSWER_LIMIT, response.body.whole(ANSWER_BYTES_MAX)).await?;
         let body = body.map_err(io::Error::other)?;
-        // After a refusal the connection may lead to the wrong member, whose address the peer once had.
+        // Drop the connection after a rejection: another member may now own the peer's old address.
         self.0 = matches!(response.status, 200 | 404 | STATUS_DIVERGED).then_some(connection);
         Ok(match response.status {
             200 => decode(&body).map(Answer::Digest),

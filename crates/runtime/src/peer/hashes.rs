@@ -15,7 +15,7 @@ use super::ask::{send, unexpected};
 
 pub(crate) const PATH: &str = "/members/hashkv";
 
-/// The answer of a member that has not reached the revision.
+/// The error message of a member that has not reached the revision.
 pub(crate) const FUTURE_REVISION: &str = "mvcc: required revision is a future revision";
 
 #[derive(Clone, Copy, Debug)]
@@ -33,13 +33,13 @@ pub(crate) enum HashError {
     Other(#[from] io::Error),
 }
 
-/// Asks a peer for its hash at `revision` (0 for its newest), trying each of its URLs for at most `limit`.
+/// Fetches a peer's hash at `revision` (0 for the latest). `timeout` applies to each of its URLs.
 pub(crate) async fn ask(
     dialer: &Dialer,
     urls: &[String],
     cluster: ClusterId,
     revision: i64,
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<PeerHash, HashError> {
     let mut failure = io::Error::other("the peer has no URL");
     for url in urls {
@@ -52,18 +52,18 @@ pub(crate) async fn ask(
             ],
             body: AnswerBody::Whole(json!({"revision": revision}).to_string().into()),
         };
-        failure = match send(dialer, url, request, limit).await {
-            Ok(answer) if answer.body.starts_with(FUTURE_REVISION.as_bytes()) => {
+        failure = match send(dialer, url, request, timeout).await {
+            Ok(response) if response.body.starts_with(FUTURE_REVISION.as_bytes()) => {
                 return Err(HashError::Behind);
             }
-            Ok(answer) if answer.status != 200 => unexpected(&answer),
-            // Early releases of 3.5 answer without checking the cluster ID.
-            Ok(answer) if answer.cluster != Some(cluster) => {
+            Ok(response) if response.status != 200 => unexpected(&response),
+            // Early 3.5 releases do not check the request's cluster ID.
+            Ok(response) if response.cluster != Some(cluster) => {
                 io::Error::other("cluster ID mismatch")
             }
-            Ok(answer) => match decode(&answer.body, revision) {
+            Ok(response) => match decode(&response.body, revision) {
                 Some(hash) => return Ok(hash),
-                None => io::Error::other("the answer is not a hash"),
+                None => io::Error::other("malformed hash response"),
             },
             Err(error) => error,
         };
@@ -71,14 +71,14 @@ pub(crate) async fn ask(
     Err(failure.into())
 }
 
-/// Official members omit fields that are 0, and do not report the hashed revision before 3.6.
-fn decode(body: &[u8], asked: i64) -> Option<PeerHash> {
+/// etcd omits fields that are 0, and does not report the hashed revision before 3.6.
+fn decode(body: &[u8], requested_revision: i64) -> Option<PeerHash> {
     let fields: Value = serde_json::from_slice(body).ok()?;
     let number = |name: &str| fields.get(name).map_or(Some(0), Value::as_i64);
     let current_revision = fields["header"]["revision"].as_i64()?;
     let hash = HashKv {
         hash: u32::try_from(number("hash")?).ok()?,
-        revision: if asked == 0 { current_revision } else { asked },
+        revision: if requested_revision == 0 { current_revision } else { requested_revision },
         compact_revision: number("compact_revision")?,
     };
     Some(PeerHash {

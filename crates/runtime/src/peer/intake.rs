@@ -1,9 +1,10 @@
-//! Which snapshot may come in: one at a time, and the newest sender's.
+//! Admits one incoming snapshot at a time, preferring the newest sender.
 //!
-//! A leader sends one snapshot to a member at a time. So a second one means that the first has no sender any more: it
-//! gave up, or another member leads now and the former leader is cut off in the midst of its transfer. Waiting for
-//! the first would leave the member behind for as long as a dead connection looks alive. Hence a transfer gives way to
-//! one of its own term or of a later one. Once all of it has arrived it stays: it is being made durable.
+//! A leader sends a member only one snapshot at a time. A second one therefore means that the first was
+//! abandoned: its sender gave up, or was partitioned mid-transfer and has been deposed. Waiting for it would
+//! keep the member behind for as long as the dead connection looks alive. So a transfer is preempted by one
+//! from the same or a later term. A fully received snapshot is never preempted, because it is being made
+//! durable.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -11,16 +12,14 @@ use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-/// Time that a transfer gets to give way. It stops at its next piece, so that this ends only when the disk hangs.
+/// A preempted transfer stops at its next chunk, so this expires only if the disk hangs.
 const GIVING_WAY: Duration = Duration::from_secs(5);
 
-/// The one place for a snapshot on its way in.
 pub(super) struct Intake(Arc<IntakeState>);
 
 struct IntakeState {
-    /// One permit, given back when the machines are done with what was received.
+    /// One permit, returned when the state machines have finished with the snapshot.
     place: Arc<Semaphore>,
-    /// The transfer that still gives way to others.
     transfer: Mutex<Option<Transfer>>,
 }
 
@@ -29,7 +28,7 @@ struct Transfer {
     replaced: Arc<Notify>,
 }
 
-/// The right to receive a snapshot.
+/// Exclusive permission to receive a snapshot.
 pub(super) struct Claim {
     shared: Arc<IntakeState>,
     replaced: Arc<Notify>,
@@ -51,67 +50,66 @@ impl Intake {
         }))
     }
 
-    /// Takes the place for the snapshot of a sender of this term. `None` while a sender of a later term has it, or
-    /// what was received is not in use yet.
+    /// Acquires the slot for a sender in `term`. Returns `None` if a sender from a later term holds it, or a
+    /// received snapshot is still being installed.
     pub(super) async fn claim(&self, term: u64) -> Option<Claim> {
-        let under_way = self.0.transfer().as_ref().map(|transfer| {
-            let gives_way = transfer.term <= term;
-            if gives_way {
+        let preempting = self.0.transfer().as_ref().map(|transfer| {
+            let can_preempt = transfer.term <= term;
+            if can_preempt {
                 transfer.replaced.notify_one();
             }
-            gives_way
+            can_preempt
         });
-        let place = Arc::clone(&self.0.place);
-        let place = match under_way {
-            None => place.try_acquire_owned().ok()?,
+        let permit = Arc::clone(&self.0.place);
+        let permit = match preempting {
+            None => permit.try_acquire_owned().ok()?,
             Some(false) => return None,
-            Some(true) => timeout(GIVING_WAY, place.acquire_owned())
+            Some(true) => timeout(GIVING_WAY, permit.acquire_owned())
                 .await
                 .ok()?
                 .ok()?,
         };
-        let replaced = Arc::new(Notify::new());
+        let preempted = Arc::new(Notify::new());
         *self.0.transfer() = Some(Transfer {
             term,
-            replaced: Arc::clone(&replaced),
+            replaced: Arc::clone(&preempted),
         });
         Some(Claim {
             shared: Arc::clone(&self.0),
-            replaced,
-            place,
+            replaced: preempted,
+            place: permit,
         })
     }
 
-    /// The machines are done with the snapshot received last.
+    /// Frees the slot once the state machines have finished with the last snapshot.
     pub(super) fn done(&self) {
         self.0.place.add_permits(1);
     }
 }
 
 impl Claim {
-    /// Waits until another sender wants the place.
     pub(super) async fn replaced(&self) {
         self.replaced.notified().await;
     }
 
-    /// Everything has arrived: gives way to nobody any more.
+    /// After this call the transfer can no longer be preempted.
     pub(super) fn arrived(&self) {
         *self.shared.transfer() = None;
     }
 
-    /// The machines have it now: keeps the place until [`Intake::done`].
+    /// Keeps the slot occupied until [`Intake::done`].
     pub(super) fn hand_over(mut self) {
         self.arrived();
-        // The rest of this is dropped without its place.
-        if let Some(place) = self.place.split(1) {
-            place.forget();
+        // Detach the permit so that dropping `self` does not release it.
+        if let Some(permit) = self.place.split(1) {
+            permit.forget();
         }
     }
 }
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        // Before the place is given back, so that a transfer is always that of the holder.
+        // Runs before the permit is released, so `transfer` always belongs to the permit's holder.
         self.arrived();
     }
 }
@@ -124,7 +122,6 @@ mod tests {
 
     use super::*;
 
-    /// What a future says when it is asked once.
     fn ask<F: Future>(future: std::pin::Pin<&mut F>) -> Option<F::Output> {
         match future.poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(output) => Some(output),
@@ -132,42 +129,42 @@ mod tests {
         }
     }
 
-    fn claim(intake: &Intake, term: u64) -> Option<Claim> {
-        ask(pin!(intake.claim(term))).flatten()
+    fn claim(slot: &Intake, term: u64) -> Option<Claim> {
+        ask(pin!(slot.claim(term))).flatten()
     }
 
     #[tokio::test]
     async fn a_transfer_gives_way_to_its_own_term_and_later_ones() {
         for term in [4, 5] {
-            let intake = Intake::new();
-            let first = claim(&intake, 4).expect("the place is free");
-            let mut second = pin!(intake.claim(term));
-            assert!(ask(second.as_mut()).is_none(), "two at once");
-            assert!(ask(pin!(first.replaced())).is_some(), "not told");
+            let slot = Intake::new();
+            let first = claim(&slot, 4).expect("slot should be free");
+            let mut second = pin!(slot.claim(term));
+            assert!(ask(second.as_mut()).is_none(), "two transfers hold the slot");
+            assert!(ask(pin!(first.replaced())).is_some(), "first transfer was not preempted");
             drop(first);
-            let second = ask(second.as_mut()).flatten().expect("given way");
-            assert!(ask(pin!(second.replaced())).is_none(), "told of its own");
+            let second = ask(second.as_mut()).flatten().expect("slot should have been released");
+            assert!(ask(pin!(second.replaced())).is_none(), "second transfer preempted itself");
         }
     }
 
     #[tokio::test]
     async fn a_former_leader_is_refused() {
-        let intake = Intake::new();
-        let first = claim(&intake, 4).expect("the place is free");
-        assert!(claim(&intake, 3).is_none());
-        assert!(ask(pin!(first.replaced())).is_none(), "told to give way");
+        let slot = Intake::new();
+        let first = claim(&slot, 4).expect("slot should be free");
+        assert!(claim(&slot, 3).is_none());
+        assert!(ask(pin!(first.replaced())).is_none(), "preempted by an earlier term");
     }
 
     #[tokio::test]
     async fn what_has_arrived_stays_until_it_is_in_use() {
-        let intake = Intake::new();
-        let first = claim(&intake, 4).expect("the place is free");
+        let slot = Intake::new();
+        let first = claim(&slot, 4).expect("slot should be free");
         first.arrived();
-        assert!(claim(&intake, 5).is_none(), "replaced after it arrived");
+        assert!(claim(&slot, 5).is_none(), "preempted after being fully received");
         first.hand_over();
-        assert!(claim(&intake, 5).is_none(), "replaced before it is in use");
-        intake.done();
-        assert!(claim(&intake, 5).is_some());
-        assert!(claim(&intake, 1).is_some(), "the former claim is gone");
+        assert!(claim(&slot, 5).is_none(), "preempted before being installed");
+        slot.done();
+        assert!(claim(&slot, 5).is_some());
+        assert!(claim(&slot, 1).is_some(), "dropping the permit should free the slot");
     }
 }

@@ -1,7 +1,7 @@
-//! One peer: its queues, its streams, its tasks.
+//! The queues, streams and tasks for one peer.
 //!
-//! A message to the peer goes to the first of these that is there: the stream of appends (appends alone), the stream
-//! of messages, the pipeline. The streams to a peer are those that it has asked for, so a peer that is gone has none.
+//! A message takes the first available route: the append stream (appends only), the message stream, or the
+//! pipeline. Outgoing streams are opened by the peer, so a peer that is down has none.
 
 use std::collections::VecDeque;
 use std::io;
@@ -25,27 +25,26 @@ use crate::command::Command;
 use kvorum_metrics::{Counter, Histogram};
 use kvorum_transport::HttpConnection;
 
-/// Bytes of messages from one peer that may wait for the core thread. More are not read from its streams.
+/// Reading from a peer pauses while this many bytes from it are waiting for the core thread.
 const ARRIVED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// What a message costs of [`ARRIVED_BYTES_MAX`] beside its entries, in bytes.
+/// Charged against [`ARRIVED_BYTES_MAX`] per message, in addition to its entries.
 const MESSAGE_OVERHEAD_BYTES: usize = 256;
 
-/// How long a proposal waits for a connection to the peer. Less than a request has, so that nothing is carried out that the
-/// client has given up.
+/// How long a proposal may wait for a connection. Shorter than the request timeout, so that it is not sent
+/// after the client has given up.
 const UNSENT_MAX: Duration = Duration::from_secs(5);
 
 /// Proposals that were never sent, with the time of the attempt.
 type Unsent = VecDeque<(Instant, Box<raftpb::Message>)>;
 
-/// A peer.
 pub(super) struct Link {
     pub(super) id: MemberId,
     pub(super) contact: Contact,
     pub(super) status: PeerStatus,
-    /// Rings when the peer is known to run: it calls here, or answers.
+    /// Notified on any request or response from the peer.
     pub(super) heard_of: Notify,
-    /// Rings when the peer has opened a stream.
+    /// Notified when the peer opens a stream.
     pub(super) attached: Notify,
     pub(super) received_bytes: Arc<Counter>,
     pub(super) sent_bytes: Arc<Counter>,
@@ -53,17 +52,16 @@ pub(super) struct Link {
     pub(super) round_trip: Arc<Histogram>,
     local: Arc<Local>,
     streams: [Mutex<Option<Outbox>>; 2],
-    /// Locked after the stream of messages.
+    /// Lock order: the message stream first, then this.
     unsent: Mutex<Unsent>,
     pipeline: mpsc::Sender<Box<raftpb::Message>>,
-    /// Streams that are read from the peer right now.
     reading: AtomicUsize,
     arrived_bytes: Arc<Semaphore>,
     tasks: OnceLock<Vec<AbortHandle>>,
 }
 
 impl Link {
-    /// A peer at these URLs; its tasks run until [`stop`](Self::stop).
+    /// Creates the link and spawns its tasks, which run until [`stop`](Self::stop).
     pub(super) fn start(local: &Arc<Local>, id: MemberId, urls: Vec<String>) -> Arc<Self> {
         let metrics = local.published.metrics();
         let label = id.to_string();
@@ -99,13 +97,13 @@ impl Link {
         }
         let task = probe::run(Arc::clone(&link));
         tasks.push(runtime.spawn(task).abort_handle());
-        // Nobody has set it: the link was made above.
+        // Cannot fail: the link was just created.
         let _ = link.tasks.set(tasks);
         info!("remote-peer-id" = %id, "remote-peer-urls" = ?urls, "started remote peer");
         link
     }
 
-    /// Ends all tasks and streams.
+    /// Stops all tasks and closes the streams.
     pub(super) fn stop(&self) {
         for task in self.tasks.get().into_iter().flatten() {
             task.abort();
@@ -118,7 +116,6 @@ impl Link {
         info!("remote-peer-id" = %self.id, "stopped remote peer");
     }
 
-    /// What this side is.
     pub(super) fn local(&self) -> &Local {
         &self.local
     }
@@ -138,7 +135,8 @@ impl Link {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The peer has asked for a stream: its body. The one before ends.
+    /// Returns the body for a stream that the peer has requested, and closes the previous stream of that
+    /// kind.
     pub(super) fn attach(&self, kind: StreamKind) -> StreamBody {
         let heartbeat = self.local.read_timeout / 3;
         let (outbox, body) = Outbox::new(kind, heartbeat, Arc::clone(&self.sent_bytes));
@@ -146,15 +144,15 @@ impl Link {
         if kind == StreamKind::Messages {
             for (since, message) in std::mem::take(&mut *self.unsent()) {
                 if since.elapsed() < UNSENT_MAX {
-                    // An empty queue has space for these few.
+                    // These always fit in a new, empty queue.
                     let _ = outbox.push(message);
                 }
             }
         }
-        let before = slot.replace(outbox);
+        let previous = slot.replace(outbox);
         drop(slot);
-        if let Some(before) = before {
-            before.close();
+        if let Some(previous) = previous {
+            previous.close();
         }
         self.status.activate();
         self.heard_of.notify_waiters();
@@ -173,7 +171,7 @@ impl Link {
         self.unsent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Queues a message to the peer; false when it is lost.
+    /// Queues a message for the peer. Returns false if it was dropped.
     pub(super) fn send(&self, message: Box<raftpb::Message>) -> bool {
         match self.send_on_stream(message) {
             Ok(sent) => sent,
@@ -181,10 +179,10 @@ impl Link {
         }
     }
 
-    /// Queues a message on a stream that the peer has opened; false when it is lost.
+    /// Queues a message on a stream opened by the peer. Returns false if it was dropped.
     ///
     /// # Errors
-    /// There is no such stream: the message.
+    /// Returns the message if no suitable stream is open.
     pub(super) fn send_on_stream(
         &self,
         message: Box<raftpb::Message>,
@@ -207,10 +205,10 @@ impl Link {
         Err(message)
     }
 
-    /// Takes back a message for which there was no connection. A client waits for each proposal, and nobody would repeat
-    /// it, so proposals are kept until the peer opens a stream. False when the message is lost.
+    /// Handles a message that found no connection. Raft does not retry proposals and a client is waiting, so
+    /// they are held until the peer opens a stream. Returns false if the message was dropped.
     pub(super) fn keep_unsent(&self, message: Box<raftpb::Message>) -> bool {
-        // Locked until the message is kept: a stream that opens meanwhile takes it along.
+        // Hold the lock until the message is stored, so that a stream opening concurrently picks it up.
         let slot = self.slot(StreamKind::Messages);
         let pushed = match slot.as_ref() {
             Some(outbox) => outbox.push(message),
@@ -239,19 +237,18 @@ impl Link {
         false
     }
 
-    /// Hands a message of the peer to the core thread; waits while too many are there.
+    /// Waits while too much data from this peer is already queued.
     pub(super) async fn arrived(&self, message: Box<raftpb::Message>) {
         let entries = message.entries.iter().map(|entry| entry.data().len());
         let bytes = MESSAGE_OVERHEAD_BYTES + entries.sum::<usize>();
         let permits = bytes.min(ARRIVED_BYTES_MAX) as u32;
-        let room = Arc::clone(&self.arrived_bytes).acquire_many_owned(permits);
+        let permit = Arc::clone(&self.arrived_bytes).acquire_many_owned(permits);
         // The semaphore is never closed.
-        let Ok(room) = room.await else { return };
-        let room = Some(room);
-        self.local.queue.send(Command::Message { message, room });
+        let Ok(permit) = permit.await else { return };
+        let permit = Some(permit);
+        self.local.queue.send(Command::Message { message, room: permit });
     }
 
-    /// Tells consensus that messages do not get through.
     pub(super) fn unreachable(&self) {
         self.local.tell_machines(core::Input::Unreachable(self.id));
     }
@@ -260,8 +257,7 @@ impl Link {
         self.reading.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// A stream from the peer has ended. When it was the last one and the peer has closed it, consensus hears of it:
-    /// the process behind it has probably ended.
+    /// Notifies consensus if the peer closed its last stream, because its process has probably exited.
     pub(super) fn reading_ends(&self, closed_by_peer: bool) {
         let last = self.reading.fetch_sub(1, Ordering::AcqRel) == 1;
         if last && closed_by_peer {
@@ -269,7 +265,7 @@ impl Link {
         }
     }
 
-    /// Whether a stream to or from the peer is there.
+    /// Whether any stream to or from the peer is open.
     pub(super) fn is_connected(&self) -> bool {
         let writes = StreamKind::ALL
             .into_iter()

@@ -1,27 +1,27 @@
-//! The other members of the cluster, spoken to in etcd's peer protocol.
+//! Communication with other members over etcd's peer protocol.
 //!
-//! # Theory
+//! # Overview
 //!
-//! Members talk HTTP/1.1 on their peer ports. Each of two members asks the other for two long answers, the *streams*:
-//! one for appends in a short form, one for all other messages (`wire`). Who asks reads; so a message travels on a
-//! connection that its receiver has opened. A message for which there is no stream yet goes by a request of its own
-//! (`pipeline`). Snapshots have a request of their own too. The receiver answers these requests in `raft_requests`.
+//! Members speak HTTP/1.1 on their peer ports. Each member requests two long-lived responses from each peer,
+//! the *streams*: one for appends in a compact encoding, and one for all other messages (`wire`). A message
+//! therefore travels on a connection opened by its receiver. Without a stream, each message is sent as a
+//! separate request (`pipeline`), as snapshots always are. `raft_requests` handles all of these requests.
 //!
-//! Members also ask each other for the list of members, for versions, and for leases, whose deadlines only the leader
-//! knows (`ask`). The answers come from the state machines, so they are one layer up, in `peer_port`.
+//! Members also query each other for member lists, versions and leases, whose deadlines only the leader knows
+//! (`rpc`). Those handlers need the state machines, so they live one layer up, in `peer_port`.
 //!
 //! ```text
 //!  core thread ── send ──► Link ── Outbox ──► body of a stream (peer port) ──► peer
 //!       ▲                   │ └── pipeline ──► POST /raft ──────────────────► peer
-//!       └── arrived ── reader (dials the peer, reads its streams) ◄────────── peer
+//!       └── deliver ── reader (dials the peer, reads its streams) ◄────────── peer
 //! ```
 //!
 //! # Invariants
 //!
-//! - The core thread never waits for a peer: each queue to one is bounded, and what does not fit is lost and
-//!   reported as unreachable. So a slow or dead peer slows nobody.
-//! - What a peer sends is bounded too: its streams are not read on while too many bytes wait for the core thread.
-//! - No message is taken from a sender of another cluster, of an incompatible version or that was removed.
+//! - The core thread never waits for a peer. Outgoing queues are bounded; on overflow the message is dropped
+//!   and the peer is reported as unreachable. A slow or dead peer therefore delays nothing else.
+//! - Incoming data is bounded too: reading pauses while too many bytes are waiting for the core thread.
+//! - Messages are rejected if the sender is in another cluster, has an incompatible version, or was removed.
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/api/rafthttp`.
 
@@ -62,72 +62,65 @@ use link::Link;
 pub use contact::{Dialer, MIN_CLUSTER_VERSION};
 pub(crate) use snapshot::{Piece, SnapshotRejection, TakeSnapshot};
 
-/// What this side of all links is.
+/// The local member's state and settings, shared by all links.
 pub(crate) struct Local {
-    /// The roster, and where messages are counted.
+    /// Provides the membership and metrics.
     pub(crate) published: Arc<PublishedState>,
-    /// Takes messages and news of peers to the state machines.
+    /// Delivers peer messages and events to the state machines.
     pub(crate) queue: Arc<CommandQueue>,
-    /// Who it is.
     pub(crate) identity: Identity,
-    /// Where it says that peers reach it.
+    /// This member's advertised peer URLs.
     pub(crate) peer_urls: Vec<String>,
-    /// How the others are called.
     pub(crate) dialer: Dialer,
-    /// A stream on which nothing came for so long is given up (`--raft-read-timeout`).
+    /// A stream is closed after being idle this long (`--raft-read-timeout`).
     pub(crate) read_timeout: Duration,
-    /// Takes snapshots of the leader in.
     pub(crate) snapshots: Option<Arc<dyn TakeSnapshot>>,
-    /// How long clients wait for the log: states are sent as fast as that does not notice.
+    /// Used to throttle outgoing snapshots.
     pub(crate) latency: Latency,
-    /// Where the tasks run.
     pub(crate) runtime: tokio::runtime::Handle,
 }
 
 impl Local {
-    /// Tells the state machines about a peer.
-    fn tell_machines(&self, news: core::Input) {
-        self.queue.send(Command::Input(news));
+    fn tell_machines(&self, input: core::Input) {
+        self.queue.send(Command::Input(input));
     }
 
-    /// Stops the member: a peer says that it was removed from the cluster.
+    /// Called when a peer reports that this member was removed from the cluster.
     fn removed(&self) {
         self.queue.send(Command::Removed);
     }
 }
 
-/// The links to all peers; clones are the same links.
+/// The links to all peers. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Links(Arc<LinksState>);
 
 struct LinksState {
     local: Arc<Local>,
     links: RwLock<BTreeMap<MemberId, Arc<Link>>>,
-    /// Who is known from the members asked at a join, before the log tells.
+    /// Peers learned while joining, before the membership is known from the log.
     introduced: BTreeMap<MemberId, Vec<String>>,
     intake: Intake,
 }
 
 impl Links {
-    /// Nobody yet but those who were `introduced`.
-    pub(crate) fn start(local: Local, introduced: BTreeMap<MemberId, Vec<String>>) -> Self {
+    pub(crate) fn start(local: Local, initial_peers: BTreeMap<MemberId, Vec<String>>) -> Self {
         let links = Self(Arc::new(LinksState {
             local: Arc::new(local),
             links: RwLock::default(),
-            introduced,
+            introduced: initial_peers,
             intake: Intake::new(),
         }));
         links.follow(&Roster::new());
         links
     }
 
-    /// What this side is.
     pub(crate) fn local(&self) -> &Local {
         &self.0.local
     }
 
     fn read(&self) -> RwLockReadGuard<'_, BTreeMap<MemberId, Arc<Link>>> {
-        // What panics under this lock leaves a whole map behind.
+        // A panic under this lock leaves the map valid.
         self.0.links.read().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -135,14 +128,14 @@ impl Links {
         self.0.links.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Has a link to each member of the roster, and to no other.
-    pub(crate) fn follow(&self, roster: &Roster) {
+    /// Starts, updates and stops links to match the membership.
+    pub(crate) fn follow(&self, membership: &Roster) {
         let local = &self.0.local;
-        let introduced = self.0.introduced.iter();
-        let introduced = introduced.filter(|(id, _)| !roster.is_removed(**id));
+        let initial_peers = self.0.introduced.iter();
+        let initial_peers = initial_peers.filter(|(id, _)| !membership.is_removed(**id));
         let mut wanted: BTreeMap<MemberId, Vec<String>> =
-            introduced.map(|(id, urls)| (*id, urls.clone())).collect();
-        let members = roster.members();
+            initial_peers.map(|(id, urls)| (*id, urls.clone())).collect();
+        let members = membership.members();
         wanted.extend(members.map(|member| (member.id(), member.peer_urls.clone())));
         wanted.remove(&local.identity.member);
         let mut links = self.write();
@@ -162,17 +155,17 @@ impl Links {
         }
     }
 
-    /// Queues a message to the peer that it names; false when it is lost.
+    /// Queues a message for its recipient. Returns false if it was dropped.
     pub(crate) fn send(&self, message: Box<raftpb::Message>) -> bool {
         let links = self.read();
         match links.get(&MemberId(message.to())) {
             Some(link) => link.send(message),
-            // Removed in the meantime, or not known yet: consensus will ask again.
+            // The peer was removed or is not known yet. Consensus will retry.
             None => true,
         }
     }
 
-    /// Sends a snapshot to the peer that the message names. How it ends is told to the machines.
+    /// Sends a snapshot in the background and reports the result to the state machines.
     pub(crate) fn send_snapshot(
         &self,
         number: SnapshotNumber,
@@ -191,7 +184,7 @@ impl Links {
         }
     }
 
-    /// The machines are done with the snapshot received last.
+    /// Called once the state machines have finished with the last received snapshot.
     pub(crate) fn snapshot_done(&self) {
         self.0.intake.done();
     }
@@ -200,17 +193,16 @@ impl Links {
         self.read().get(&id).cloned()
     }
 
-    /// Since when a member is reached without a break; `None` when it is not, or is this one.
+    /// When the peer last became reachable. `None` if it is unreachable or is the local member.
     pub(crate) fn active_since(&self, id: MemberId) -> Option<Instant> {
         self.link(id)?.status.active_since()
     }
 
-    /// Whether a stream joins this member and the peer.
+    /// Whether any stream to or from the peer is open.
     pub(crate) fn is_connected(&self, id: MemberId) -> bool {
         self.link(id).is_some_and(|link| link.is_connected())
     }
 
-    /// Ends all links.
     pub(crate) fn stop(&self) {
         for link in std::mem::take(&mut *self.write()).into_values() {
             link.stop();

@@ -1,7 +1,7 @@
-//! The queue of messages behind one outgoing stream, and the stream's body.
+//! The message queue and HTTP body of one outgoing stream.
 //!
-//! The core thread pushes and never waits; the connection's task takes all that is there and writes it at once. What
-//! does not fit is refused, and consensus hears that the peer is unreachable: it then sends less.
+//! The core thread pushes without blocking, and the connection's task writes everything queued at once. On
+//! overflow the message is dropped and the peer is reported as unreachable, which makes consensus send less.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,16 +16,16 @@ use super::wire::{Encoder, StreamKind};
 use kvorum_metrics::Counter;
 use kvorum_transport::BodyPieces;
 
-/// Messages that may wait for one stream. Source: etcd v3.7.1 `rafthttp/peer.go`, `streamBufSize`.
+/// Per stream. Source: etcd v3.7.1 `rafthttp/peer.go`, `streamBufSize`.
 const QUEUED_MESSAGES_MAX: usize = 4096;
 
-/// Bytes of entries that may wait for one stream.
+/// Entry bytes per stream.
 const QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Bytes after which a piece of the body is given away; the rest follows in the next.
+/// A body chunk is emitted once it reaches this size.
 const PIECE_BYTES: usize = 256 * 1024;
 
-/// The sending side; clones are the same queue.
+/// The producer side of the queue. Clones share it.
 #[derive(Clone, Debug)]
 pub(super) struct Outbox(Arc<Mutex<Queue>>);
 
@@ -38,7 +38,7 @@ struct Queue {
 }
 
 impl Outbox {
-    /// An empty queue and the body that empties it. A sign of life is sent each `heartbeat`.
+    /// Creates a queue and the body that drains it. The body emits a link heartbeat every `heartbeat`.
     pub(super) fn new(
         kind: StreamKind,
         heartbeat: Duration,
@@ -63,12 +63,11 @@ impl Outbox {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the stream is still there.
     pub(super) fn is_open(&self) -> bool {
         !self.lock().closed
     }
 
-    /// Queues a message, or gives it back when the stream has ended or is full.
+    /// Queues a message, or returns it if the stream is closed or full.
     pub(super) fn push(
         &self,
         message: Box<raftpb::Message>,
@@ -91,7 +90,7 @@ impl Outbox {
         Ok(())
     }
 
-    /// Ends the stream; what waits is dropped.
+    /// Closes the stream and drops all queued messages.
     pub(super) fn close(&self) {
         let mut queue = self.lock();
         queue.closed = true;
@@ -117,11 +116,10 @@ fn bytes_of(message: &raftpb::Message) -> usize {
     data.sum()
 }
 
-/// The body of the stream.
 pub(super) struct StreamBody {
     outbox: Outbox,
     encoder: Encoder,
-    /// Taken from the queue and not encoded yet.
+    /// Dequeued but not yet encoded.
     taken: VecDeque<Box<raftpb::Message>>,
     ticks: Interval,
     sent_bytes: Arc<Counter>,
@@ -129,11 +127,11 @@ pub(super) struct StreamBody {
 
 impl BodyPieces for StreamBody {
     fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
-        let mut piece = BytesMut::new();
-        // A tick is looked at first: a stream that is busy still has to show that it lives to who counts ticks.
+        let mut chunk = BytesMut::new();
+        // Check the timer first, so that a busy stream still sends heartbeats.
         if self.ticks.poll_tick(cx).is_ready() {
-            self.encoder.heartbeat(&mut piece);
-            // Asked again, so that the next tick wakes this task.
+            self.encoder.heartbeat(&mut chunk);
+            // Poll again to register the waker for the next tick.
             let _ = self.ticks.poll_tick(cx);
         }
         if self.taken.is_empty() {
@@ -141,7 +139,7 @@ impl BodyPieces for StreamBody {
             if queue.closed {
                 return Poll::Ready(None);
             }
-            if queue.messages.is_empty() && piece.is_empty() {
+            if queue.messages.is_empty() && chunk.is_empty() {
                 queue.reader = Some(cx.waker().clone());
                 return Poll::Pending;
             }
@@ -149,13 +147,13 @@ impl BodyPieces for StreamBody {
             std::mem::swap(&mut queue.messages, &mut self.taken);
         }
         // Encoded outside the lock: the core thread must not wait for it.
-        while piece.len() < PIECE_BYTES
+        while chunk.len() < PIECE_BYTES
             && let Some(message) = self.taken.pop_front()
         {
-            self.encoder.message(&message, &mut piece);
+            self.encoder.message(&message, &mut chunk);
         }
-        self.sent_bytes.add(piece.len() as u64);
-        Poll::Ready(Some(piece.freeze()))
+        self.sent_bytes.add(chunk.len() as u64);
+        Poll::Ready(Some(chunk.freeze()))
     }
 }
 
@@ -193,13 +191,13 @@ mod tests {
             Default::default(),
         );
         for index in 0..10 {
-            outbox.push(message(index)).expect("room");
+            outbox.push(message(index)).expect("queue should have capacity");
         }
-        let piece = poll_fn(|cx| body.poll_piece(cx)).await.expect("a piece");
+        let chunk = poll_fn(|cx| body.poll_piece(cx)).await.expect("stream should be open");
         let mut decoder = Decoder::new(StreamKind::Messages, 1, 2);
-        decoder.push(&piece);
+        decoder.push(&chunk);
         let mut count = 0;
-        while decoder.frame().expect("a sound stream").is_some() {
+        while decoder.frame().expect("valid stream").is_some() {
             count += 1;
         }
         assert_eq!(count, 10);
@@ -213,11 +211,11 @@ mod tests {
             Default::default(),
         );
         for index in 0..QUEUED_MESSAGES_MAX as u64 {
-            outbox.push(message(index)).expect("room");
+            outbox.push(message(index)).expect("queue should have capacity");
         }
-        let refused = |outbox: &Outbox| outbox.push(message(0)).map_err(|(_, why)| why);
-        assert_eq!(refused(&outbox), Err(Refused::Full));
+        let try_push = |outbox: &Outbox| outbox.push(message(0)).map_err(|(_, error)| error);
+        assert_eq!(try_push(&outbox), Err(Refused::Full));
         drop(body);
-        assert_eq!(refused(&outbox), Err(Refused::Closed));
+        assert_eq!(try_push(&outbox), Err(Refused::Closed));
     }
 }

@@ -1,4 +1,4 @@
-//! Messages to a peer that has not opened its streams: one request each.
+//! Sends messages as individual requests to a peer that has not opened its streams.
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/api/rafthttp/pipeline.go`.
 
@@ -16,37 +16,35 @@ use super::contact;
 use super::link::Link;
 use kvorum_transport::{AnswerBody, HttpConnection, OutgoingRequest};
 
-/// Messages that may wait. Source: as above, `pipelineBufSize`.
+/// Source: as above, `pipelineBufSize`.
 pub(super) const QUEUED_MESSAGES_MAX: usize = 64;
 
-/// Requests that are under way at once.
+/// Maximum number of concurrent requests.
 pub(super) const CONNECTIONS: usize = 2;
 
-/// Time for a request to be answered.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Longest text of a refusal that is read, in bytes.
 const REFUSAL_BYTES_MAX: usize = 4096;
 
 pub(super) type Queue = Arc<Mutex<mpsc::Receiver<Box<raftpb::Message>>>>;
 
-/// Sends what is queued, one message after another, until the link ends.
+/// Sends queued messages one at a time until the link is stopped.
 pub(super) async fn run(link: Arc<Link>, queue: Queue) {
-    let mut kept: Option<HttpConnection> = None;
+    let mut idle_connection: Option<HttpConnection> = None;
     loop {
         let Some(message) = queue.lock().await.recv().await else {
             return;
         };
-        let attached = link.attached.notified();
+        let stream_opened = link.attached.notified();
         // The peer may have opened a stream since the message was queued.
         let Err(message) = link.send_on_stream(message) else {
             continue;
         };
-        let connection = match kept.take().filter(HttpConnection::is_open) {
+        let connection = match idle_connection.take().filter(HttpConnection::is_open) {
             Some(connection) => Ok(connection),
             None => tokio::select! {
                 dialed = link.dial() => dialed.map_err(Some),
-                () = attached => Err(None),
+                () = stream_opened => Err(None),
             },
         };
         let posted = match connection {
@@ -64,7 +62,7 @@ pub(super) async fn run(link: Arc<Link>, queue: Queue) {
         };
         match posted {
             Ok(connection) => {
-                kept = Some(connection);
+                idle_connection = Some(connection);
                 link.status.activate();
                 link.heard_of.notify_waiters();
             }
@@ -77,7 +75,7 @@ pub(super) async fn run(link: Arc<Link>, queue: Queue) {
     }
 }
 
-/// Sends a message and waits until the peer has it. Returns the connection for the next one.
+/// Returns the connection for reuse once the peer has accepted the message.
 async fn post(
     link: &Link,
     mut connection: HttpConnection,
@@ -94,13 +92,13 @@ async fn post(
         headers,
         body: AnswerBody::Whole(body.into()),
     };
-    let answered = async {
+    let exchange = async {
         let response = connection.send(request).await?;
         let status = response.status;
         let text = response.body.whole(REFUSAL_BYTES_MAX).await;
         io::Result::Ok((status, text.unwrap_or_default()))
     };
-    let (status, text) = timeout(ANSWER_TIMEOUT, answered)
+    let (status, text) = timeout(ANSWER_TIMEOUT, exchange)
         .await
         .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
     check(link, status, &text)?;
@@ -108,7 +106,7 @@ async fn post(
     Ok(connection)
 }
 
-/// Whether the answer to a message or a snapshot says that it was taken.
+/// Checks that the peer accepted a posted message or snapshot.
 pub(super) fn check(link: &Link, status: u16, text: &[u8]) -> io::Result<()> {
     let text = String::from_utf8_lossy(text);
     let text = text.trim();

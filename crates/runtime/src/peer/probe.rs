@@ -1,4 +1,4 @@
-//! How long a question to a peer takes, for the metrics and for the log.
+//! Probes each peer's health and round-trip time.
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/api/rafthttp/probing_status.go`.
 
@@ -12,28 +12,24 @@ use tracing::warn;
 use super::link::Link;
 use kvorum_transport::{AnswerBody, HttpConnection, OutgoingRequest};
 
-/// Where probes are answered.
 pub(super) const PATH: &str = "/raft/probing";
 
-/// Time between two probes. Source: as above, `ConnReadTimeout - time.Second`.
+/// Source: as above, `ConnReadTimeout - time.Second`.
 const INTERVAL: Duration = Duration::from_secs(4);
 
-/// Longest answer, in bytes.
 const ANSWER_BYTES_MAX: usize = 4096;
 
-/// Probes until the link ends.
 pub(super) async fn run(link: Arc<Link>) {
-    let mut kept: Option<HttpConnection> = None;
+    let mut idle_connection: Option<HttpConnection> = None;
     loop {
-        // Nothing but time makes a probe due.
         sleep(INTERVAL).await;
         let url = link.contact.picked();
-        let asked = timeout(link.local().read_timeout, probe(&link, &mut kept)).await;
-        let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "i/o timeout"));
-        match asked.unwrap_or_else(late) {
+        let result = timeout(link.local().read_timeout, probe(&link, &mut idle_connection)).await;
+        let timed_out = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "i/o timeout"));
+        match result.unwrap_or_else(timed_out) {
             Ok(took) => link.round_trip.observe_duration(took),
             Err(error) => {
-                kept = None;
+                idle_connection = None;
                 warn!(
                     "remote-peer-id" = %link.id,
                     "remote-peer-url" = url,
@@ -45,8 +41,8 @@ pub(super) async fn run(link: Arc<Link>) {
     }
 }
 
-async fn probe(link: &Link, kept: &mut Option<HttpConnection>) -> io::Result<Duration> {
-    let mut connection = match kept.take().filter(HttpConnection::is_open) {
+async fn probe(link: &Link, idle_connection: &mut Option<HttpConnection>) -> io::Result<Duration> {
+    let mut connection = match idle_connection.take().filter(HttpConnection::is_open) {
         Some(connection) => connection,
         None => link.dial().await?,
     };
@@ -62,8 +58,8 @@ async fn probe(link: &Link, kept: &mut Option<HttpConnection>) -> io::Result<Dur
         let text = format!("unexpected http status {}", response.status);
         return Err(io::Error::other(text));
     }
-    let whole = response.body.whole(ANSWER_BYTES_MAX).await;
-    whole.map_err(io::Error::other)?;
-    *kept = Some(connection);
+    let body = response.body.whole(ANSWER_BYTES_MAX).await;
+    body.map_err(io::Error::other)?;
+    *idle_connection = Some(connection);
     Ok(started.elapsed())
 }

@@ -1,4 +1,4 @@
-//! Answers to the raft traffic of peers: their messages, streams, snapshots and probes.
+//! Handles incoming Raft traffic: messages, streams, snapshots and probes.
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/api/rafthttp/http.go`.
 
@@ -17,7 +17,7 @@ use crate::command::Command;
 use kvorum_transport::answers;
 use kvorum_transport::{AnswerBody, HttpAnswer, HttpBody, HttpRequest, HttpResponse};
 
-/// Longest message that has a request of its own, in bytes: as long as one on a stream.
+/// A posted message has the same size limit as a streamed one.
 const MESSAGE_BYTES_MAX: usize = wire::MESSAGE_BYTES_MAX as usize;
 
 /// Whether requests with this path are raft traffic.
@@ -25,7 +25,7 @@ pub(crate) fn is_raft_path(path: &str) -> bool {
     path == "/raft" || path.starts_with("/raft/") || path == snapshot::FILES_PATH
 }
 
-/// Answers a request whose path [`is_raft_path`].
+/// Handles a request whose path satisfies [`is_raft_path`].
 pub(crate) async fn answer(links: &Links, request: &HttpRequest, body: HttpBody) -> HttpAnswer {
     let response = match request.path.as_str() {
         "/raft" => message(links, request, body).await,
@@ -39,24 +39,23 @@ pub(crate) async fn answer(links: &Links, request: &HttpRequest, body: HttpBody)
     response.into()
 }
 
-/// Adds the header that says which cluster answers.
 pub(crate) fn of_cluster(identity: Identity, mut response: HttpResponse) -> HttpResponse {
     let cluster = identity.cluster.to_string();
     response.headers.push(("X-Etcd-Cluster-ID", cluster));
     response
 }
 
-/// Checks that the sender speaks for this cluster in a version that both understand.
+/// Checks that the sender belongs to this cluster and has a compatible version.
 pub(super) fn check_sender(links: &Links, request: &HttpRequest) -> Result<(), HttpResponse> {
     let local = links.local();
     let sender = request.header("x-server-from").unwrap_or_default();
-    let stated = |name| request.header(name).unwrap_or("2.0.0").parse::<Version>();
-    let (theirs, their_least) = (stated("x-server-version"), stated("x-min-cluster-version"));
-    let ours_least: Result<Version, _> = contact::MIN_CLUSTER_VERSION.parse();
+    let version_header = |name| request.header(name).unwrap_or("2.0.0").parse::<Version>();
+    let (theirs, their_min) = (version_header("x-server-version"), version_header("x-min-cluster-version"));
+    let our_min: Result<Version, _> = contact::MIN_CLUSTER_VERSION.parse();
     let compatible = matches!(
-        (theirs, their_least, ours_least),
-        (Ok(theirs), Ok(their_least), Ok(ours_least))
-            if theirs.of_cluster() >= ours_least && SERVER_VERSION >= their_least
+        (theirs, their_min, our_min),
+        (Ok(theirs), Ok(their_min), Ok(our_min))
+            if theirs.of_cluster() >= our_min && SERVER_VERSION >= their_min
     );
     let refuse = |text: &str| {
         warn!(
@@ -79,7 +78,7 @@ pub(super) fn check_sender(links: &Links, request: &HttpRequest) -> Result<(), H
     Ok(())
 }
 
-/// Whether a message may come from who it says and is for this member.
+/// Rejects a message that comes from a removed member or is addressed to another member.
 pub(super) fn check_message(links: &Links, message: &raftpb::Message) -> Result<(), HttpResponse> {
     let local = links.local();
     let from = MemberId(message.from());
@@ -126,7 +125,7 @@ async fn message(links: &Links, request: &HttpRequest, body: HttpBody) -> HttpRe
             link.heard_of.notify_waiters();
             link.arrived(Box::new(message)).await;
         }
-        // A new member, of which this one has not applied the entry yet.
+        // The sender is a new member whose addition has not been applied here yet.
         None => local.queue.send(Command::Message {
             message: Box::new(message),
             room: None,
@@ -151,7 +150,6 @@ fn probing() -> HttpResponse {
     )
 }
 
-/// A peer asks for one of its two streams.
 fn stream(links: &Links, request: &HttpRequest) -> HttpAnswer {
     let refuse = |response: HttpResponse| -> HttpAnswer {
         let mut response = of_cluster(links.local().identity, response);

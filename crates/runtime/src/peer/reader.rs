@@ -1,5 +1,4 @@
-//! The streams that a peer writes and this member reads: dialed from here, so that a member can be reached as soon as
-//! it can reach out itself.
+//! Reads a peer's streams. The reader dials, so a member can receive messages as soon as it can connect out.
 
 use std::io;
 use std::sync::Arc;
@@ -13,44 +12,41 @@ use super::link::Link;
 use super::wire::{Decoder, Frame, StreamKind, WireError};
 use kvorum_transport::{AnswerBody, HttpConnection, IncomingResponse, OutgoingRequest};
 
-/// Pause after a stream ended or was refused; it doubles with each failure up to [`RETRY_MAX`].
-/// Source: etcd v3.7.1 `rafthttp/stream.go`, `streamReader.run` (100 ms each time).
+/// Initial reconnect delay. It doubles with each failure, up to [`RETRY_MAX`].
+/// Source: etcd v3.7.1 `rafthttp/stream.go`, `streamReader.run` (a constant 100 ms).
 const RETRY_MIN: Duration = Duration::from_millis(100);
 
-/// Longest pause. A peer that comes back is heard of earlier: by its own call.
+/// A request from the peer cuts the delay short.
 const RETRY_MAX: Duration = Duration::from_secs(1);
 
-/// Longest text of a refusal that is read, in bytes.
 const REFUSAL_BYTES_MAX: usize = 4096;
 
-/// Why a stream is not there.
+/// Why a stream ended or could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum StreamError {
     /// The peer cannot be reached, or the connection broke.
     #[error("{0}")]
     Io(#[from] io::Error),
-    /// What came makes no sense.
+    /// The peer sent a malformed frame.
     #[error("{0}")]
     Wire(#[from] WireError),
     /// The peer ended the stream.
     #[error("EOF")]
     Ended,
-    /// Nothing came for too long.
     #[error("i/o timeout")]
     Silent,
-    /// This member was removed from the cluster, the peer says.
+    /// The peer reports that this member was removed.
     #[error("the member has been permanently removed from the cluster")]
     Removed,
     /// The peer does not know this member yet.
     #[error("member not found")]
     Unknown,
-    /// The peer is another member than expected, of another cluster or of an incompatible version.
+    /// The peer has an unexpected member id or cluster id, or an incompatible version.
     #[error("{0}")]
     Refused(String),
 }
 
 impl StreamError {
-    /// Whether the peer's side has ended the connection.
     fn is_closed_by_peer(&self) -> bool {
         match self {
             Self::Ended => true,
@@ -60,13 +56,13 @@ impl StreamError {
     }
 }
 
-/// Reads one stream of a peer, again and again, until the link ends.
+/// Runs until the link is stopped.
 pub(super) async fn run(link: Arc<Link>, kind: StreamKind) {
-    let mut pause = RETRY_MIN;
+    let mut backoff = RETRY_MIN;
     loop {
         match open(&link, kind).await {
             Ok((connection, response)) => {
-                pause = RETRY_MIN;
+                backoff = RETRY_MIN;
                 link.status.activate();
                 info!(
                     "stream-reader-type" = kind.name(),
@@ -74,7 +70,7 @@ pub(super) async fn run(link: Arc<Link>, kind: StreamKind) {
                     "remote-peer-id" = %link.id,
                     "established TCP streaming connection with remote peer"
                 );
-                let reading = Reading::begin(&link);
+                let guard = Reading::begin(&link);
                 let error = read(&link, kind, response).await;
                 drop(connection);
                 warn!(
@@ -84,7 +80,7 @@ pub(super) async fn run(link: Arc<Link>, kind: StreamKind) {
                     "lost TCP streaming connection with remote peer"
                 );
                 link.status.deactivate("read", &error);
-                reading.end(&error);
+                guard.end(&error);
             }
             Err(StreamError::Removed) => return link.local().removed(),
             Err(error) => {
@@ -94,13 +90,12 @@ pub(super) async fn run(link: Arc<Link>, kind: StreamKind) {
                 }
             }
         }
-        // A call from the peer shows that it is there again.
-        let _ = timeout(pause, link.heard_of.notified()).await;
-        pause = (2 * pause).min(RETRY_MAX);
+        // Reconnect early if the peer shows that it is back.
+        let _ = timeout(backoff, link.heard_of.notified()).await;
+        backoff = (2 * backoff).min(RETRY_MAX);
     }
 }
 
-/// Counts a stream that is read.
 struct Reading<'a>(&'a Link);
 
 impl<'a> Reading<'a> {
@@ -126,40 +121,39 @@ async fn open(
         headers: contact::headers(local, Some(link.id)),
         body: AnswerBody::Whole(bytes::Bytes::new()),
     };
-    let late = |_| StreamError::Silent;
+    let timed_out = |_| StreamError::Silent;
     let response = timeout(local.read_timeout, connection.send(request))
         .await
-        .map_err(late)??;
+        .map_err(timed_out)??;
     match response.status {
         200 => Ok((connection, response)),
         410 => Err(StreamError::Removed),
         404 => Err(StreamError::Unknown),
         412 => {
             let body = response.body.whole(REFUSAL_BYTES_MAX);
-            let text = timeout(local.read_timeout, body).await.map_err(late)?;
+            let text = timeout(local.read_timeout, body).await.map_err(timed_out)?;
             let text = text.unwrap_or_default();
             let text = String::from_utf8_lossy(&text).trim().to_owned();
             Err(StreamError::Refused(text))
         }
         status => Err(StreamError::Refused(format!(
-            "unhandled status {status} of the stream"
+            "unexpected HTTP status {status} when opening the stream"
         ))),
     }
 }
 
-/// Hands on what comes until the stream ends.
 async fn read(link: &Link, kind: StreamKind, mut response: IncomingResponse) -> StreamError {
     let local = link.local();
     let mut decoder = Decoder::new(kind, link.id.0, local.identity.member.0);
     loop {
-        let piece = match timeout(local.read_timeout, response.body.piece()).await {
+        let chunk = match timeout(local.read_timeout, response.body.piece()).await {
             Err(_) => return StreamError::Silent,
             Ok(Err(error)) => return error.into(),
             Ok(Ok(None)) => return StreamError::Ended,
-            Ok(Ok(Some(piece))) => piece,
+            Ok(Ok(Some(chunk))) => chunk,
         };
-        link.received_bytes.add(piece.len() as u64);
-        decoder.push(&piece);
+        link.received_bytes.add(chunk.len() as u64);
+        decoder.push(&chunk);
         loop {
             match decoder.frame() {
                 Ok(None) => break,

@@ -1,14 +1,14 @@
-//! A snapshot for a follower that fell behind: one request, whose body is the length of the
-//! message (8 bytes, big-endian), the message, and then the snapshot.
+//! Snapshot transfer to a lagging follower. It is one request, whose body is the Raft message's length (8
+//! bytes, big-endian), the message, and then the snapshot.
 //!
-//! The snapshot has one of two forms ([`Form`]): etcd's database file, which every member takes, and the files of the snapshot
-//! as they are, which a member of ours takes faster. The sender asks before each transfer: who sits behind an address
-//! may have changed. An official member does not know the question and gets the database file.
+//! There are two formats ([`Form`]): etcd's database file, which every member accepts, and our checkpoint
+//! files, which a Kvorum member installs faster. The sender negotiates before each transfer, because the
+//! software at an address can change. etcd does not know the negotiation request and gets the database file.
 //!
-//! The sender encodes while the peer reads, a few pieces ahead, not faster than `Throttle` says, and on threads that
-//! give way to others: clients go first. The receiver keeps what comes beside its own state and hands it on when it is whole; one at a time, see
-//! [`intake`](super::intake). Neither side waits long for one that went silent, so a host that vanished holds up no
-//! other; the sender finds out how long the file is before it dials, as that may take a while.
+//! The sender encodes a few chunks ahead of the peer, throttled and on low-priority threads so that clients
+//! come first. The receiver stores the snapshot next to its own checkpoint and installs it once complete, one
+//! at a time (see `snapshot_slot`). Both sides have a short idle timeout, so a vanished host blocks nothing.
+//! For that reason the sender computes the file's size, which can be slow, before it dials.
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/api/rafthttp/snapshot_sender.go`, `http.go` (`snapshotHandler`).
 
@@ -23,14 +23,15 @@ use bytes::Bytes;
 use kvorum_proto::raftpb;
 use tokio::sync::{mpsc, oneshot};
 
-/// Where the files of a snapshot are sent to, and where a member says in which form it takes them.
+/// POST sends a snapshot as checkpoint files. GET returns the newest supported format version.
 pub(super) const FILES_PATH: &str = "/kvorum/snapshot";
 
-/// Longest silence within a transfer: of a sender that has more to send, and of a receiver that has more to take.
+/// How long either side may stall during a transfer.
 /// Source: etcd v3.7.1 `server/etcdserver/api/rafthttp/peer.go`, `ConnReadTimeout` and `ConnWriteTimeout`.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// The answer of a member whose disk has no space for the snapshot ("Insufficient Storage"; Go clients take it as any failure).
+/// "Insufficient Storage": the snapshot does not fit on the receiver's disk. etcd treats it like any other
+/// failure.
 const NO_SPACE_STATUS: u16 = 507;
 
 pub(super) use receiving::receive;
@@ -39,12 +40,11 @@ pub(super) use sending::{forms, send};
 /// Chunks that may wait between the producing and the consuming thread.
 const PIECES_AHEAD: usize = 8;
 
-/// What the snapshot is sent as.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Form {
     /// etcd's database file.
     Database,
-    /// The files of the snapshot; see `checkpoint::stream`.
+    /// Our checkpoint files; see `checkpoint::stream`.
     Files,
 }
 
@@ -64,10 +64,10 @@ impl Form {
     }
 }
 
-/// The next bytes of a stream, `None` at its end. A channel that closes without an end was given up.
+/// `None` marks the end of the stream. If the channel closes without it, the transfer was aborted.
 pub(crate) type Piece = Option<Bytes>;
 
-/// Why what was received did not become the state of the member.
+/// Why a received snapshot was not installed.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum SnapshotRejection {
     /// The disk has no space for it.
@@ -77,7 +77,6 @@ pub(crate) enum SnapshotRejection {
 }
 
 impl SnapshotRejection {
-    /// Status and text for the sender.
     fn answer(&self) -> (u16, &str) {
         match self {
             SnapshotRejection::NoSpace(text) => (NO_SPACE_STATUS, text),
@@ -92,40 +91,39 @@ impl From<String> for SnapshotRejection {
     }
 }
 
-/// Makes what was received the state of the member.
+/// Installs a received snapshot as the member's state.
 pub(crate) trait TakeSnapshot: Send + Sync + 'static {
-    /// Where files are received.
     fn directory(&self) -> &Path;
 
-    /// Reads a whole database file, makes its state durable and tells the machines; blocks meanwhile. False when it is
-    /// not needed any more.
+    /// Converts a database file, makes it durable and passes it to the state machines. Blocks. Returns false
+    /// if the snapshot is no longer needed.
     ///
     /// # Errors
-    /// The file is damaged, or is not the snapshot that the message names, or there is no space for it.
+    /// The file is damaged, does not match the message, or does not fit on the disk.
     fn take(&self, file: &Path, message: Box<raftpb::Message>) -> Result<bool, SnapshotRejection>;
 
-    /// The same with a stream of files, written down as they come.
+    /// Like `install_from_database`, for a stream of checkpoint files that are written as they arrive.
     ///
     /// # Errors
-    /// It was given up, is damaged, is not the snapshot that the message names, or there is no space for it.
+    /// The stream was aborted, is damaged, does not match the message, or does not fit on the disk.
     fn take_files(
         &self,
-        pieces: mpsc::Receiver<Piece>,
+        chunks: mpsc::Receiver<Piece>,
         message: Box<raftpb::Message>,
     ) -> Result<bool, SnapshotRejection>;
 }
 
-/// Runs work that takes long on a thread of its own, of the priority of who asks.
+/// The thread inherits the caller's priority.
 fn on_thread<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<oneshot::Receiver<T>> {
-    let (tell, told) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     let work = move || {
-        let _ = tell.send(work());
+        let _ = sender.send(work());
     };
     std::thread::Builder::new()
         .name(name.to_owned())
         .spawn(work)?;
-    Ok(told)
+    Ok(receiver)
 }

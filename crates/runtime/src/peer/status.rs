@@ -1,4 +1,4 @@
-//! Whether a peer is reached, and since when.
+//! Tracks whether a peer is reachable, and since when.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
@@ -8,7 +8,6 @@ use tracing::{info, warn};
 
 use kvorum_metrics::{Counter, Gauge, Metrics};
 
-/// One peer's standing.
 #[derive(Debug)]
 pub(super) struct PeerStatus {
     peer: MemberId,
@@ -19,7 +18,7 @@ pub(super) struct PeerStatus {
 
 #[derive(Debug, Default)]
 struct Reached {
-    /// Since when without a break.
+    /// When the peer last became reachable.
     since: Option<Instant>,
     /// Whether the peer was removed from the cluster.
     is_removed: bool,
@@ -42,22 +41,20 @@ impl PeerStatus {
         self.reached.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Since when the peer is reached without a break; `None` when it is not.
+    /// When the peer last became reachable, or `None` if it is unreachable.
     pub(super) fn active_since(&self) -> Option<Instant> {
         self.lock().since
     }
 
-    /// Something went well.
     pub(super) fn activate(&self) {
-        let mut reached = self.lock();
-        if reached.since.is_none() && !reached.is_removed {
-            reached.since = Some(Instant::now());
+        let mut state = self.lock();
+        if state.since.is_none() && !state.is_removed {
+            state.since = Some(Instant::now());
             info!("peer-id" = %self.peer, "peer became active");
             self.active.set(1.0);
         }
     }
 
-    /// Something failed: what, and why.
     pub(super) fn deactivate(&self, action: &str, error: &dyn std::fmt::Display) {
         let was_active = self.lock().since.take().is_some();
         if was_active {
@@ -67,7 +64,7 @@ impl PeerStatus {
         }
     }
 
-    /// The peer was removed from the cluster. Its tasks may still report for a moment, which no longer counts.
+    /// Late reports from the removed peer's tasks are ignored after this.
     pub(super) fn remove(&self) {
         self.lock().is_removed = true;
         self.deactivate("keep the connection", &"the peer was removed");

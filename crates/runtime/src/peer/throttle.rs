@@ -1,30 +1,28 @@
-//! How fast a state is sent.
+//! Limits the rate at which snapshots are sent.
 //!
-//! At most [`BYTES_PER_SECOND_MAX`], and slower as long as the writes of the log, which clients wait for, take clearly
-//! longer than they do alone ([`Pace`]).
+//! The rate is at most [`BYTES_PER_SECOND_MAX`], and drops while WAL writes are clearly slower than their
+//! baseline ([`Pace`]).
 
 use std::time::{Duration, Instant};
 
 use crate::{Disturbance, Latency, Pace};
 
-/// Most bytes of a state that are sent in a second.
 const BYTES_PER_SECOND_MAX: u64 = 1 << 30;
 
-/// Bytes of a state that are sent in a second while clients notice: it would never arrive otherwise where they always
-/// seem to.
+/// Ensures that the transfer finishes even if WAL writes always look slow.
 const BYTES_PER_SECOND_MIN: u64 = 16 << 20;
 
-/// Bytes between two looks at the log, a few milliseconds of the highest speed: where clients write now and then, groups
-/// that tell something come that often, and a speed that recovers between two of them was never lowered.
+/// A few milliseconds at the maximum rate. Light write loads produce latency samples only about that often,
+/// and with more frequent adjustments the rate would recover between samples.
 const LOOK_BYTES: u64 = 4 << 20;
 
-/// A sender that was held up by its peer makes up for so much of the time, and not for more.
+/// After a stall, the sender may burst to make up for at most this much time.
 const CATCHING_UP: Duration = Duration::from_millis(20);
 
-/// A shorter pause is put off: a thread that sleeps wakes up no sooner.
+/// Shorter delays are deferred, because sleeping is not that precise.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
-/// Says how long to wait before the next bytes. As long as it exists, background work is on its way.
+/// Computes the delay before each chunk. Counts as background I/O while it exists.
 pub(super) struct Throttle {
     started: Instant,
     schedule: Schedule,
@@ -32,7 +30,6 @@ pub(super) struct Throttle {
 }
 
 impl Throttle {
-    /// Beside a log with this latency.
     pub(super) fn new(latency: Latency) -> Self {
         Self {
             started: Instant::now(),
@@ -41,18 +38,15 @@ impl Throttle {
         }
     }
 
-    /// So many bytes are about to be sent: how long to wait before that.
     pub(super) fn pause(&mut self, bytes: u64) -> Duration {
         self.schedule.pause(bytes, self.started.elapsed())
     }
 }
 
-/// The same with the time as an input.
+/// The throttle's logic, with time as an input for testing.
 struct Schedule {
     pace: Pace,
-    /// Bytes since the last look.
     sent: u64,
-    /// When the next bytes may leave.
     due: Duration,
 }
 
@@ -88,17 +82,16 @@ mod tests {
 
     const PIECE: u64 = 256 << 10;
 
-    /// How long so many bytes take when each piece needs `work` and each group of the log `group`.
-    fn takes(bytes: u64, work: Duration, group: Duration) -> Duration {
+    fn takes(bytes: u64, time_per_chunk: Duration, wal_latency: Duration) -> Duration {
         let latency = Latency::default();
         (0..100).for_each(|_| latency.observe(Duration::from_micros(300)));
         let _work = latency.disturb();
         let mut schedule = Schedule::new(latency.clone());
         let mut now = Duration::ZERO;
         for _ in 0..bytes / PIECE {
-            latency.observe(group);
+            latency.observe(wal_latency);
             now += schedule.pause(PIECE, now);
-            now += work;
+            now += time_per_chunk;
         }
         now
     }
@@ -127,7 +120,7 @@ mod tests {
         let mut schedule = Schedule::new(latency.clone());
         let (mut now, mut group) = (Duration::ZERO, Duration::ZERO);
         for _ in 0..(256 << 20) / PIECE {
-            // Two hundred groups in a second.
+            // 200 WAL writes per second.
             while group <= now {
                 latency.observe(Duration::from_millis(5));
                 group += Duration::from_millis(5);

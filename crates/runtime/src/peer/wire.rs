@@ -1,18 +1,18 @@
 //! The two framings of raft messages on a stream.
 //!
-//! *Messages*: 8 bytes of length, big-endian, then a `raftpb.Message`. A message of type MsgHeartbeat with sender and
-//! receiver 0 is no message: it says that the link lives.
+//! *Messages*: an 8-byte big-endian length, then a `raftpb.Message`. A MsgHeartbeat with sender and recipient
+//! 0 is a link heartbeat, not a Raft message.
 //!
 //! *Appends* (msgapp v2): one byte says what follows.
 //!
 //! | byte | what follows |
 //! |---|---|
-//! | 0 | nothing: the link lives |
+//! | 0 | nothing (link heartbeat) |
 //! | 1 | the number of entries, each entry with its length, the commit index; all numbers 8 bytes, big-endian |
 //! | 2 | a length of 8 bytes and a whole `raftpb.Message` |
 //!
-//! Form 1 leaves out what the reader knows: the append goes on where the one before ended, in the same term. Writer
-//! and reader keep that place each for itself, so a stream begins with form 2.
+//! Type 1 omits the index and term: the append continues where the previous one ended, in the same term.
+//! Writer and reader each track that position, so a stream starts with type 2.
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/api/rafthttp/message_codec.go`, `msgappv2_codec.go`.
 
@@ -20,12 +20,11 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kvorum_proto::raftpb;
 use prost::Message as _;
 
-/// Longest message or entry that is taken, in bytes.
+/// Size limit for a message or entry.
 /// Source: etcd v3.7.1 `rafthttp/message_codec.go`, `readBytesLimit`.
 pub(super) const MESSAGE_BYTES_MAX: u64 = 512 * 1024 * 1024;
 
-/// Most entries that one append may announce. An entry takes at least its length, so more than this could not be
-/// meant.
+/// Sanity limit on the entry count of one append.
 const ENTRIES_MAX: u64 = 1024 * 1024;
 
 const LENGTH_BYTES: usize = 8;
@@ -37,16 +36,16 @@ const WHOLE: u8 = 2;
 /// What a stream carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StreamKind {
-    /// Appends of the leader, in their short form.
+    /// The leader's appends, in the compact encoding.
     Appends,
-    /// Everything.
+    /// Messages of any type.
     Messages,
 }
 
 impl StreamKind {
     pub(super) const ALL: [Self; 2] = [Self::Appends, Self::Messages];
 
-    /// Where the stream is asked for, without the member's id.
+    /// The request path, without the trailing member id.
     pub(super) fn path(self) -> &'static str {
         match self {
             Self::Appends => "/raft/stream/msgapp",
@@ -54,7 +53,7 @@ impl StreamKind {
         }
     }
 
-    /// As etcd's log names it.
+    /// The name used in etcd's logs.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Appends => "stream MsgApp v2",
@@ -62,7 +61,6 @@ impl StreamKind {
         }
     }
 
-    /// Whether messages of this type may travel on it.
     pub(super) fn carries(self, message: &raftpb::Message) -> bool {
         match self {
             Self::Appends => is(message, raftpb::MessageType::MsgApp),
@@ -92,7 +90,6 @@ impl Place {
     }
 }
 
-/// Writes one stream.
 #[derive(Debug)]
 pub(super) struct Encoder {
     kind: StreamKind,
@@ -107,7 +104,7 @@ impl Encoder {
         }
     }
 
-    /// Appends a message that the stream carries.
+    /// The stream's kind must be able to carry `message`.
     pub(super) fn message(&mut self, message: &raftpb::Message, out: &mut BytesMut) {
         if self.kind == StreamKind::Messages {
             return whole(message, out);
@@ -130,7 +127,6 @@ impl Encoder {
         self.place.index += message.entries.len() as u64;
     }
 
-    /// Appends the sign that the link lives.
     pub(super) fn heartbeat(&self, out: &mut BytesMut) {
         match self.kind {
             StreamKind::Appends => out.put_u8(LINK_HEARTBEAT),
@@ -152,20 +148,16 @@ fn whole(message: &raftpb::Message, out: &mut BytesMut) {
     message.encode_raw(out);
 }
 
-/// Why a stream cannot be read on.
+/// Unrecoverable stream decoding errors.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum WireError {
-    /// A length is beyond what is taken.
-    #[error("frame of {0} bytes is longer than {MESSAGE_BYTES_MAX}")]
+    #[error("frame of {0} bytes exceeds the limit of {MESSAGE_BYTES_MAX}")]
     TooLong(u64),
-    /// An append announces more entries than there can be.
-    #[error("append of {0} entries is longer than {ENTRIES_MAX}")]
+    #[error("append of {0} entries exceeds the limit of {ENTRIES_MAX}")]
     TooMany(u64),
-    /// The first byte of a frame has no meaning.
-    #[error("unknown kind {0} of frame")]
+    #[error("unknown frame type {0}")]
     Kind(u8),
-    /// The bytes are no message.
-    #[error("frame does not decode: {0}")]
+    #[error("cannot decode frame: {0}")]
     Malformed(String),
 }
 
@@ -175,21 +167,19 @@ impl From<prost::DecodeError> for WireError {
     }
 }
 
-/// What a frame holds.
 #[derive(Debug, PartialEq)]
 pub(super) enum Frame {
-    /// The link lives.
+    /// A link heartbeat, which is not passed to Raft.
     Heartbeat,
-    /// A message.
     Message(Box<raftpb::Message>),
 }
 
-/// Reads one stream: bytes go into [`Decoder::buffer`], frames come out.
+/// Incrementally decodes one stream into frames.
 #[derive(Debug)]
 pub(super) struct Decoder {
     kind: StreamKind,
     place: Place,
-    /// The two ends of the stream, for the short form of an append.
+    /// Sender and recipient, which compact appends omit.
     from: u64,
     to: u64,
     buffer: BytesMut,
@@ -210,10 +200,10 @@ impl Decoder {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next whole frame; `None` while it is not all there.
+    /// Returns `None` if more bytes are needed.
     ///
     /// # Errors
-    /// See [`WireError`]; the stream cannot be read on.
+    /// See [`WireError`]. The stream is unusable afterwards.
     pub(super) fn frame(&mut self) -> Result<Option<Frame>, WireError> {
         match self.kind {
             StreamKind::Messages => self.message(0),
@@ -236,7 +226,7 @@ impl Decoder {
         }
     }
 
-    /// A length and a message, behind `skip` bytes.
+    /// Decodes a length-prefixed message at offset `skip`.
     fn message(&mut self, skip: usize) -> Result<Option<Frame>, WireError> {
         let Some(end) = block_end(&self.buffer, skip)? else {
             return Ok(None);
@@ -295,7 +285,7 @@ impl Decoder {
     }
 }
 
-/// Where a block with its length in front ends; `None` while it is not all there.
+/// Returns `None` if the block is incomplete.
 fn block_end(buffer: &[u8], start: usize) -> Result<Option<usize>, WireError> {
     let Some(length) = number(buffer, start) else {
         return Ok(None);
@@ -342,7 +332,7 @@ mod tests {
         }
     }
 
-    /// Sends messages through a stream in pieces of one byte and returns what arrives.
+    /// Encodes the messages and decodes them byte by byte. Also returns the encoded size.
     fn through(kind: StreamKind, messages: &[raftpb::Message]) -> (Vec<raftpb::Message>, usize) {
         let (mut encoder, mut decoder) = (Encoder::new(kind), Decoder::new(kind, 1, 2));
         let mut bytes = BytesMut::new();
@@ -350,16 +340,16 @@ mod tests {
             encoder.heartbeat(&mut bytes);
             encoder.message(message, &mut bytes);
         }
-        let mut arrived = Vec::new();
+        let mut decoded = Vec::new();
         for byte in &bytes {
             decoder.push(&[*byte]);
-            while let Some(frame) = decoder.frame().expect("a sound stream") {
+            while let Some(frame) = decoder.frame().expect("valid stream") {
                 if let Frame::Message(message) = frame {
-                    arrived.push(*message);
+                    decoded.push(*message);
                 }
             }
         }
-        (arrived, bytes.len())
+        (decoded, bytes.len())
     }
 
     #[test]
@@ -384,7 +374,7 @@ mod tests {
             append(3, 4, vec![]),
         ];
         for count in 1..=messages.len() {
-            let (arrived, _) = through(StreamKind::Appends, &messages[..count]);
+            let (decoded, _) = through(StreamKind::Appends, &messages[..count]);
             let expected: Vec<_> = messages[..count]
                 .iter()
                 .map(|message| raftpb::Message {
@@ -392,11 +382,11 @@ mod tests {
                     ..message.clone()
                 })
                 .collect();
-            assert_eq!(arrived, expected);
+            assert_eq!(decoded, expected);
         }
         let (_, first) = through(StreamKind::Appends, &messages[..1]);
         let (_, both) = through(StreamKind::Appends, &messages[..2]);
-        assert!(both - first < first, "the second is shorter");
+        assert!(both - first < first, "second append should be shorter");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Answers the requests with which peers compare their data with this member's.
+//! Handles peers' requests for hashes and digests.
 
 use kvorum_member::apply::RequestError;
 use kvorum_member::divergence::DIGEST_SCHEME;
@@ -8,7 +8,6 @@ use serde_json::{Value, json};
 use crate::Member;
 use crate::peer::{digests, hashes};
 
-/// Longest request for a hash, in bytes.
 const HASH_BYTES_MAX: usize = 4 * 1024;
 
 pub(super) async fn hash_kv(
@@ -16,15 +15,15 @@ pub(super) async fn hash_kv(
     request: &HttpRequest,
     body: HttpBody,
 ) -> HttpResponse {
-    if let Some(refusal) = refusal(member, request) {
-        return refusal;
+    if let Some(rejection) = refusal(member, request) {
+        return rejection;
     }
     let Ok(bytes) = body.whole(HASH_BYTES_MAX).await else {
         return answers::error(400, "error reading body");
     };
-    let asked = serde_json::from_slice::<Value>(&bytes).ok();
-    let asked = asked.and_then(|asked| asked.get("revision").map_or(Some(0), Value::as_i64));
-    let Some(revision) = asked else {
+    let parsed = serde_json::from_slice::<Value>(&bytes).ok();
+    let parsed = parsed.and_then(|parsed| parsed.get("revision").map_or(Some(0), Value::as_i64));
+    let Some(revision) = parsed else {
         return answers::error(400, "error unmarshalling request");
     };
     let keys = member.view();
@@ -32,7 +31,7 @@ pub(super) async fn hash_kv(
     match member.hash_kv(keys, revision).await {
         Ok(hash) => {
             let identity = member.identity();
-            let answer = json!({
+            let response = json!({
                 "header": {
                     "cluster_id": identity.cluster.0,
                     "member_id": identity.member.0,
@@ -42,7 +41,7 @@ pub(super) async fn hash_kv(
                 "compact_revision": hash.compact_revision,
                 "hash_revision": hash.revision,
             });
-            answers::ok("application/json", answer.to_string())
+            answers::ok("application/json", response.to_string())
         }
         Err(RequestError::Compacted { .. }) => {
             answers::error(400, "mvcc: required revision has been compacted")
@@ -53,14 +52,14 @@ pub(super) async fn hash_kv(
 }
 
 pub(super) async fn digest(member: &Member, request: &HttpRequest) -> HttpResponse {
-    if let Some(refusal) = refusal(member, request) {
-        return refusal;
+    if let Some(rejection) = refusal(member, request) {
+        return rejection;
     }
     let Some((scheme, span)) = digests::parse_query(&request.query) else {
         return answers::error(400, "scheme, from and to must be numbers");
     };
     if scheme != u64::from(DIGEST_SCHEME) || !member.settings().compares_digests {
-        return answers::error(404, "no digests of this scheme");
+        return answers::error(404, "digest scheme is unsupported or digests are disabled");
     }
     if member.has_diverged() {
         return answers::error(digests::STATUS_DIVERGED, "this member has diverged");
@@ -68,11 +67,11 @@ pub(super) async fn digest(member: &Member, request: &HttpRequest) -> HttpRespon
     let digest = member.query(move |core| core.apply().trail().digest(span));
     match digest.await.flatten() {
         Some(digest) => answers::ok("application/json", digests::encode(digest)),
-        None => answers::error(404, "no digests of these entries"),
+        None => answers::error(404, "no digests for the requested log entries"),
     }
 }
 
-/// Refuses other methods than GET, and requests meant for another cluster or member.
+/// Rejects methods other than GET, and requests meant for another cluster or member.
 fn refusal(member: &Member, request: &HttpRequest) -> Option<HttpResponse> {
     let differs = |header, own: String| {
         let named = request.header(header);

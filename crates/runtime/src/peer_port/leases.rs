@@ -1,4 +1,4 @@
-//! Answers about leases, from the member whose deadlines count.
+//! Handles lease requests that followers forward to the leader.
 //!
 //! Source: etcd v3.7.1 `server/lease/leasehttp/http.go`.
 
@@ -15,11 +15,9 @@ use crate::Member;
 use kvorum_transport::answers;
 use kvorum_transport::{BodyError, HttpBody, HttpRequest, HttpResponse};
 
-/// Longest request about a lease, in bytes.
 /// Source: as above, `ServeHTTP`.
 const LEASE_BYTES_MAX: usize = 64 * 1024;
 
-/// Decodes a request about a lease.
 async fn lease_request<M: prost::Message + Default>(
     request: &HttpRequest,
     body: HttpBody,
@@ -37,19 +35,18 @@ async fn lease_request<M: prost::Message + Default>(
     M::decode(bytes).map_err(|_| answers::error(400, "error unmarshalling request"))
 }
 
-/// Renews a lease.
 pub(super) async fn keep_alive(
     member: &Member,
     request: &HttpRequest,
     body: HttpBody,
 ) -> HttpResponse {
-    let asked: LeaseKeepAliveRequest = match lease_request(request, body).await {
-        Ok(asked) => asked,
-        Err(refused) => return refused,
+    let decoded: LeaseKeepAliveRequest = match lease_request(request, body).await {
+        Ok(decoded) => decoded,
+        Err(rejection) => return rejection,
     };
-    let id = LeaseId(asked.id);
-    let ask = |token, id| Input::KeepAlive { token, id };
-    match member.lease_answer(id, ask).await {
+    let id = LeaseId(decoded.id);
+    let make_input = |token, id| Input::KeepAlive { token, id };
+    match member.lease_answer(id, make_input).await {
         Ok(lease::Output::KeptAlive { ttl_seconds: 0, .. }) => {
             answers::error(404, "lease not found")
         }
@@ -69,22 +66,21 @@ pub(super) async fn keep_alive(
     }
 }
 
-/// Tells the remaining TTL of a lease.
 pub(super) async fn time_to_live(
     member: &Member,
     request: &HttpRequest,
     body: HttpBody,
 ) -> HttpResponse {
-    let asked: LeaseInternalRequest = match lease_request(request, body).await {
-        Ok(asked) => asked,
-        Err(refused) => return refused,
+    let decoded: LeaseInternalRequest = match lease_request(request, body).await {
+        Ok(decoded) => decoded,
+        Err(rejection) => return rejection,
     };
-    let Some(asked) = asked.lease_time_to_live_request else {
+    let Some(decoded) = decoded.lease_time_to_live_request else {
         return answers::error(400, "error unmarshalling request");
     };
-    let id = LeaseId(asked.id);
-    let ask = |token, id| Input::TimeToLive { token, id };
-    let (ttl, granted_ttl) = match member.lease_answer(id, ask).await {
+    let id = LeaseId(decoded.id);
+    let make_input = |token, id| Input::TimeToLive { token, id };
+    let (ttl, granted_ttl) = match member.lease_answer(id, make_input).await {
         Ok(lease::Output::TimeToLive {
             ttl_seconds: -1, ..
         }) => {
@@ -103,7 +99,7 @@ pub(super) async fn time_to_live(
             );
         }
     };
-    let keys = if asked.keys {
+    let keys = if decoded.keys {
         member.lease_keys(id).await
     } else {
         Vec::new()

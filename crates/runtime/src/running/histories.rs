@@ -1,8 +1,8 @@
-//! Comparing the log with those of the peers after a restart; consensus says why (`await_histories`).
+//! Compares the log with the peers' logs after a restart. See `await_histories` in consensus for the reason.
 
 use std::time::Duration;
 
-use kvorum_member::cluster::Member as RosterMember;
+use kvorum_member::cluster::Member as ClusterMember;
 use kvorum_member::consensus::History;
 use kvorum_member::core::Input;
 use kvorum_proto::ids::{LogIndex, MemberId};
@@ -14,28 +14,27 @@ use tracing::warn;
 use crate::Member;
 use crate::peer::ask;
 
-/// Time for a peer to answer; then the member goes on without a comparison.
+/// After this, the member continues without comparing.
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 
-/// Pause before a look for the first members that a replay brings.
+/// How often to check whether replay has produced a membership yet.
 const LOOK_AGAIN: Duration = Duration::from_millis(2);
 
-/// Compares the log with that of each peer that answers.
 pub(super) async fn compare(member: Member) {
-    let end = Instant::now() + ANSWER_LIMIT;
-    let roster = loop {
-        let roster = member.read_view().cluster.roster.clone();
-        if roster.members().next().is_some() || Instant::now() > end {
-            break roster;
+    let deadline = Instant::now() + ANSWER_LIMIT;
+    let membership = loop {
+        let membership = member.read_view().cluster.roster.clone();
+        if membership.members().next().is_some() || Instant::now() > deadline {
+            break membership;
         }
         sleep(LOOK_AGAIN).await;
     };
-    let this = member.identity().member;
-    let mut comparing = JoinSet::new();
-    for peer in roster.members().filter(|peer| peer.id() != this) {
-        comparing.spawn(compare_with(member.clone(), peer.clone()));
+    let local = member.identity().member;
+    let mut tasks = JoinSet::new();
+    for peer in membership.members().filter(|peer| peer.id() != local) {
+        tasks.spawn(compare_with(member.clone(), peer.clone()));
     }
-    while let Some(compared) = comparing.join_next().await {
+    while let Some(compared) = tasks.join_next().await {
         if let Ok(history) = compared {
             member.tell_machines(Input::History(history));
         }
@@ -43,45 +42,44 @@ pub(super) async fn compare(member: Member) {
     member.tell_machines(Input::History(History::Compared));
 }
 
-async fn compare_with(member: Member, peer: RosterMember) -> History {
-    let fits = History::Fits(peer.id());
+async fn compare_with(member: Member, peer: ClusterMember) -> History {
+    let consistent = History::Fits(peer.id());
     let last = committed_entry(&member, LogIndex(u64::MAX)).await;
     let Some(last) = last.map(|entry| LogIndex(entry.index())) else {
-        return fits;
+        return consistent;
     };
     for url in &peer.peer_urls {
         let theirs = match ask::entry(&member.dialer(), url, last, ANSWER_LIMIT).await {
             Ok(Some((cluster, entry))) if cluster == member.identity().cluster => entry,
-            Ok(_) => return fits,
+            Ok(_) => return consistent,
             Err(_) => continue,
         };
         let index = LogIndex(theirs.index());
         let ours = committed_entry(&member, index).await;
         let Some(ours) = ours.filter(|ours| ours.index() == index.0) else {
-            return fits;
+            return consistent;
         };
         if is_same(&ours, &theirs) {
-            return fits;
+            return consistent;
         }
-        warn!(peer = %peer.id(), index = index.0, "a peer has another committed entry at an index");
-        let listed = ask::members(&member.dialer(), url, ANSWER_LIMIT).await;
-        let ids = listed.map(|it| it.members.iter().map(RosterMember::id).collect());
+        warn!(peer = %peer.id(), index = index.0, "a peer has a different committed entry at the same log index");
+        let response = ask::members(&member.dialer(), url, ANSWER_LIMIT).await;
+        let ids = response.map(|it| it.members.iter().map(ClusterMember::id).collect());
         if has_split_off(ids.ok(), member.identity().member) {
-            return fits;
+            return consistent;
         }
         return History::Differs(index);
     }
-    fits
+    consistent
 }
 
-/// Whether the member list of a peer shows that it now forms a cluster without this member, as after
-/// `--force-new-cluster`. It sends this member nothing then. A list that could not be read proves nothing: a member that
-/// stops does less harm than mixed histories.
-fn has_split_off(listed: Option<Vec<MemberId>>, own: MemberId) -> bool {
-    listed.is_some_and(|listed| !listed.is_empty() && !listed.contains(&own))
+/// Whether the peer now forms a cluster without this member, as after `--force-new-cluster`, and so will send
+/// it nothing. A missing list proves nothing, and stopping a member is safer than mixing histories.
+fn has_split_off(peer_members: Option<Vec<MemberId>>, own: MemberId) -> bool {
+    peer_members.is_some_and(|peer_members| !peer_members.is_empty() && !peer_members.contains(&own))
 }
 
-/// Founding entries are not compared: official tools write them in another form.
+/// The data of founding entries is ignored, because etcd's tools encode it differently.
 fn is_same(ours: &Entry, theirs: &Entry) -> bool {
     ours.term() == theirs.term() && (ours.term() <= 1 || ours.data() == theirs.data())
 }

@@ -28,7 +28,7 @@ impl Watchers {
         access
             .check_read(key, &request.range_end)
             .map_err(cancel_reason)?;
-        // Tokens are not read while authentication is disabled; the stream keeps its user through such a time.
+        // Tokens are ignored while authentication is disabled, so the stream keeps its previous user.
         if let Some(stream) = self.streams.get_mut(&stream)
             && !user.is_anonymous()
         {

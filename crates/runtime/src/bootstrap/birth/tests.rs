@@ -1,4 +1,4 @@
-//! Against members that say what a test wants.
+//! Bootstrap tests against mock peers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,39 +20,40 @@ fn member(id: u64, name: &str, url: &str) -> Member {
 }
 
 async fn listen() -> TcpListener {
-    TcpListener::bind("127.0.0.1:0").await.expect("a port")
+    TcpListener::bind("127.0.0.1:0").await.expect("bind to a free port")
 }
 
 fn url(listener: &TcpListener) -> String {
-    format!("http://{}", listener.local_addr().expect("an address"))
+    format!("http://{}", listener.local_addr().expect("local address"))
 }
 
-/// Says of the cluster what is given, to the first who asks.
+/// Accepts one connection and responds with `members`.
 async fn answer(listener: TcpListener, members: &str) -> TcpStream {
-    let (mut stream, _) = listener.accept().await.expect("a caller");
+    let (mut stream, _) = listener.accept().await.expect("accept connection");
     let length = members.len();
-    let answer = format!(
+    let response = format!(
         "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-ID: ab\r\nContent-Length: {length}\r\n\r\n{members}"
     );
-    let written = stream.write_all(answer.as_bytes()).await;
-    written.expect("it reads");
-    // Whoever closes with a request unread takes the answer back.
+    let written = stream.write_all(response.as_bytes()).await;
+    written.expect("write response");
+    // Keep the stream open: closing it with the request unread would reset it and discard the response.
     stream
 }
 
-/// Asked in turn, the one that is silent would be waited for, for an hour.
+/// Sequential requests would wait an hour for the unresponsive peer.
 #[tokio::test]
 async fn who_is_silent_does_not_keep_another_from_answering() {
     let mut listeners = [listen().await, listen().await];
     listeners.sort_by_key(url);
     let urls: BTreeSet<String> = listeners.iter().map(url).collect();
-    let [_silent, talker] = listeners;
-    let _open = tokio::spawn(answer(talker, "[]"));
+    let [_silent, responsive] = listeners;
+    let _open = tokio::spawn(answer(responsive, "[]"));
     let answer = Answers::ask(&Dialer::default(), &urls, LIMIT).next().await;
     assert_eq!(answer, Some((ClusterId(0xab), Vec::new())));
 }
 
-/// It was added a moment ago, and the first that answers has not heard of it.
+/// Guards against "member count is unequal" when the first peer to respond has not yet applied the member's
+/// addition.
 #[tokio::test]
 async fn a_member_that_is_behind_keeps_nobody_from_joining() {
     let (behind, ahead) = (listen().await, listen().await);
@@ -63,24 +64,24 @@ async fn a_member_that_is_behind_keeps_nobody_from_joining() {
     ];
     let known = r#"{"id":7,"peerURLs":["http://127.0.0.1:1"],"name":"a"}"#;
     let added = r#"{"id":8,"peerURLs":["http://127.0.0.1:2"]}"#;
-    let answers = Answers::ask(&Dialer::default(), &urls, LIMIT);
+    let requests = Answers::ask(&Dialer::default(), &urls, LIMIT);
     tokio::spawn(async move {
         let _open = answer(behind, &format!("[{known}]")).await;
         let _open = answer(ahead, &format!("[{known},{added}]")).await;
         std::future::pending::<()>().await;
     });
-    let found = find_in_list(answers, &listed, "b").await;
-    assert_eq!(found.expect("one of them fits").own, MemberId(8));
+    let found = find_in_list(requests, &listed, "b").await;
+    assert_eq!(found.expect("one list should match").own, MemberId(8));
 }
 
-/// Asks members that give these lists, in this order, what they know of the one at port 2.
+/// Runs the already-started check for the member on port 2 against peers that return `lists`, in order.
 async fn ask(lists: &[&'static str]) -> Result<(), BirthError> {
     let mut listeners = Vec::new();
     for _ in lists {
         listeners.push(listen().await);
     }
     let urls: BTreeSet<String> = listeners.iter().map(url).collect();
-    let answers = Answers::ask(&Dialer::default(), &urls, LIMIT);
+    let requests = Answers::ask(&Dialer::default(), &urls, LIMIT);
     let lists = lists.to_vec();
     tokio::spawn(async move {
         let mut open = Vec::new();
@@ -90,12 +91,13 @@ async fn ask(lists: &[&'static str]) -> Result<(), BirthError> {
         std::future::pending::<()>().await;
     });
     let own = member(2, "b", "http://127.0.0.1:2");
-    check_not_started(answers, &own, None).await
+    check_not_started(requests, &own, None).await
 }
 
 const FIRST: &str =
     r#"[{"id":1,"peerURLs":["http://127.0.0.1:1"],"name":"a","clientURLs":["http://c"]}]"#;
-/// The second member was replaced: it has another id than its flags give, and its URL in another form.
+/// The second member was replaced: its id differs from the one derived from its flags, and its URL is spelled
+/// differently.
 const REPLACED: &str = r#"[{"id":1,"peerURLs":["http://127.0.0.1:1"],"name":"a","clientURLs":["http://c"]},
     {"id":9,"peerURLs":["http://localhost:2"],"name":"b","clientURLs":["http://d"]}]"#;
 const ADDED: &str = r#"[{"id":1,"peerURLs":["http://127.0.0.1:1"],"name":"a","clientURLs":["http://c"]},
@@ -106,39 +108,39 @@ const FOUNDERS: &str = r#"[{"id":1,"peerURLs":["http://127.0.0.1:1"],"name":"a"}
 #[tokio::test]
 async fn replaced_member_that_lost_its_disk_again_is_known_by_its_url() {
     for lists in [&[REPLACED][..], &[FIRST, REPLACED], &[FOUNDERS, REPLACED]] {
-        let refused = ask(lists).await.expect_err("it was started").to_string();
+        let error = ask(lists).await.expect_err("member has started before").to_string();
         assert!(
-            refused.contains("member 9 has already been bootstrapped"),
-            "{refused}"
+            error.contains("member 9 has already been bootstrapped"),
+            "{error}"
         );
         let remove = "`etcdctl member remove 9 --endpoints=http://c`";
-        assert!(refused.contains(remove), "{refused}");
+        assert!(error.contains(remove), "{error}");
         let add = "`etcdctl member add b --peer-urls=http://localhost:2 --endpoints=http://c`";
-        assert!(refused.contains(add), "{refused}");
+        assert!(error.contains(add), "{error}");
     }
 }
 
 #[tokio::test]
 async fn added_member_does_not_found_a_cluster() {
-    let refused = ask(&[ADDED]).await.expect_err("it was added");
+    let error = ask(&[ADDED]).await.expect_err("member must join instead");
     assert!(
-        matches!(refused, BirthError::Added(MemberId(9))),
-        "{refused}"
+        matches!(error, BirthError::Added(MemberId(9))),
+        "{error}"
     );
 }
 
 #[tokio::test]
 async fn founders_do_not_wait_for_silent_ones() {
-    // The second one never answers, and the limit is an hour.
+    // One peer never responds, and the timeout is an hour.
     let silent = listen().await;
     let founder = listen().await;
     let urls = BTreeSet::from([url(&silent), url(&founder)]);
-    let answers = Answers::ask(&Dialer::default(), &urls, LIMIT);
+    let requests = Answers::ask(&Dialer::default(), &urls, LIMIT);
     let _open = tokio::spawn(answer(founder, FOUNDERS));
     let own = member(2, "b", "http://127.0.0.1:2");
-    check_not_started(answers, &own, None)
+    check_not_started(requests, &own, None)
         .await
-        .expect("a new cluster");
+        .expect("bootstrap should succeed");
 }
 
 #[tokio::test]
@@ -146,17 +148,17 @@ async fn members_that_all_name_others_are_told() {
     let listeners = [listen().await, listen().await];
     let urls: BTreeSet<String> = listeners.iter().map(url).collect();
     let _open = listeners.map(|listener| tokio::spawn(answer(listener, "[]")));
-    let answers = Answers::ask(&Dialer::default(), &urls, LIMIT);
+    let requests = Answers::ask(&Dialer::default(), &urls, LIMIT);
     let listed = [member(0, "a", "http://127.0.0.1:1")];
-    let refused = find_in_list(answers, &listed, "a")
+    let error = find_in_list(requests, &listed, "a")
         .await
-        .expect_err("none fits");
-    assert!(matches!(refused, BirthError::Differs { .. }), "{refused}");
-    let nobody = Answers::ask(&Dialer::default(), &BTreeSet::new(), LIMIT);
-    let refused = find_in_list(nobody, &listed, "a")
+        .expect_err("no list matches");
+    assert!(matches!(error, BirthError::Differs { .. }), "{error}");
+    let no_requests = Answers::ask(&Dialer::default(), &BTreeSet::new(), LIMIT);
+    let error = find_in_list(no_requests, &listed, "a")
         .await
-        .expect_err("none answers");
-    assert!(matches!(refused, BirthError::NoAnswer), "{refused}");
+        .expect_err("no peer responds");
+    assert!(matches!(error, BirthError::NoAnswer), "{error}");
 }
 
 #[test]
@@ -169,7 +171,7 @@ fn members_are_the_same_when_their_urls_are() {
         member(7, "", "http://127.0.0.1:2"),
         member(8, "x", "http://127.0.0.1:1"),
     ];
-    let names = match_members(&listed, &running).expect("the same members");
+    let names = match_members(&listed, &running).expect("members should match");
     assert_eq!(names[&MemberId(7)], "b");
     assert_eq!(names[&MemberId(8)], "a");
 }

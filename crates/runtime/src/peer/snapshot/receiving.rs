@@ -1,4 +1,4 @@
-//! Taking in the snapshot that a leader sends.
+//! Receives a snapshot from the leader.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -28,16 +28,15 @@ use kvorum_transport::{HttpBody, HttpRequest, HttpResponse};
 
 use super::{Form, PIECES_AHEAD, Piece, SILENCE_MAX, SnapshotRejection, TakeSnapshot, on_thread};
 
-/// Longest message before a snapshot, in bytes.
-/// Source: etcd v3.7.1 `server/etcdserver/api/rafthttp/http.go`, `snapshotLimitByte`, as its server answers.
+/// Size limit of the Raft message that precedes a snapshot.
+/// Source: etcd v3.7.1 `server/etcdserver/api/rafthttp/http.go`, `snapshotLimitByte`.
 const HEAD_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// Takes a snapshot in.
 pub(in crate::peer) async fn receive(
     links: &Links,
     request: &HttpRequest,
     mut body: HttpBody,
-    form: Form,
+    format: Form,
 ) -> HttpResponse {
     if request.method != "POST" {
         return answers::method_not_allowed("POST");
@@ -57,28 +56,28 @@ pub(in crate::peer) async fn receive(
     if let Err(refused) = check_message(links, &message) {
         return refused;
     }
-    let Some(taker) = links.local().snapshots.clone() else {
+    let Some(installer) = links.local().snapshots.clone() else {
         return refuse(500, "failed to save KV snapshot (not supported)".to_owned());
     };
-    let Some(claim) = links.0.intake.claim(message.term()).await else {
+    let Some(permit) = links.0.intake.claim(message.term()).await else {
         return refuse(
             500,
             "failed to save KV snapshot (another one is being received)".to_owned(),
         );
     };
     let from = MemberId(message.from());
-    let counted = Counted::begin(Arc::clone(links.local().published.shared_metrics()), from);
-    let outcome = match form {
+    let metrics_guard = Counted::begin(Arc::clone(links.local().published.shared_metrics()), from);
+    let outcome = match format {
         Form::Database => {
-            let taken = take(claim, taker, message, rest, body).await;
-            counted.end(taken)
+            let installed = take(permit, installer, message, rest, body).await;
+            metrics_guard.end(installed)
         }
         Form::Files => {
-            // When the sender leaves, whoever calls this is gone: what has arrived goes its way, and of the rest nothing
-            // stays.
-            let taken = take_files(claim, taker, message, rest, body);
-            let taken = tokio::spawn(async move { counted.end(taken.await) });
-            taken
+            // This future is dropped if the sender disconnects. Spawn a task so that a complete snapshot is
+            // still installed and a partial one is cleaned up.
+            let installed = take_files(permit, installer, message, rest, body);
+            let installed = tokio::spawn(async move { metrics_guard.end(installed.await) });
+            installed
                 .await
                 .unwrap_or_else(|error| Err(error.to_string().into()))
         }
@@ -89,15 +88,15 @@ pub(in crate::peer) async fn receive(
             of_cluster(links.local().identity, empty(204))
         }
         Ok(false) => of_cluster(links.local().identity, empty(204)),
-        Err(why) => {
-            let (status, error) = why.answer();
+        Err(rejection) => {
+            let (status, error) = rejection.answer();
             warn!("remote-snapshot-sender-id" = %from, error, "failed to save incoming database snapshot");
             refuse(status, format!("failed to save KV snapshot ({error})"))
         }
     }
 }
 
-/// The metrics of one snapshot. It is under way until this is dropped, which may be for want of a caller.
+/// Counts a snapshot as in flight, and records its outcome on drop so that canceled requests are counted too.
 struct Counted {
     metrics: Arc<Metrics>,
     label: String,
@@ -117,7 +116,6 @@ impl Counted {
         }
     }
 
-    /// What came of it.
     fn end<T, E>(mut self, outcome: Result<T, E>) -> Result<T, E> {
         self.is_good = outcome.is_ok();
         outcome
@@ -143,7 +141,7 @@ impl Drop for Counted {
     }
 }
 
-/// Reads length and message, and what of the snapshot came with them.
+/// Also returns any snapshot bytes that were read past the message.
 async fn head(body: &mut HttpBody) -> Result<(Box<raftpb::Message>, BytesMut), String> {
     let mut buffer = BytesMut::new();
     let mut wanted = size_of::<u64>();
@@ -172,81 +170,80 @@ async fn next(body: &mut HttpBody) -> Result<Bytes, String> {
         .ok_or_else(|| "unexpected EOF".to_owned())
 }
 
-/// What comes next; `None` at the end.
+/// Returns `None` at the end of the body.
 async fn piece(body: &mut HttpBody) -> Result<Option<Bytes>, String> {
-    let piece = timeout(SILENCE_MAX, body.piece()).await;
-    let piece = piece.map_err(|_| "i/o timeout".to_owned())?;
-    piece.map_err(|error| error.to_string())
+    let chunk = timeout(SILENCE_MAX, body.piece()).await;
+    let chunk = chunk.map_err(|_| "i/o timeout".to_owned())?;
+    chunk.map_err(|error| error.to_string())
 }
 
-/// Writes the snapshot to a file and hands it on.
 async fn take(
-    claim: Claim,
-    taker: Arc<dyn TakeSnapshot>,
+    permit: Claim,
+    installer: Arc<dyn TakeSnapshot>,
     message: Box<raftpb::Message>,
     first: BytesMut,
     body: HttpBody,
 ) -> Result<bool, SnapshotRejection> {
-    let path = taker.directory().join(RECEIVING_NAME);
+    let path = installer.directory().join(RECEIVING_NAME);
     let file = Cleaned(path.clone());
     tokio::select! {
         saved = save(&path, first, body) => saved?,
-        () = claim.replaced() => return Err("another one follows".to_owned().into()),
+        () = permit.replaced() => return Err("superseded by a newer snapshot".to_owned().into()),
     }
-    claim.arrived();
-    // Claim and file go along: when the sender leaves now, nobody waits for this any more, and it goes on.
-    let taken = tokio::task::spawn_blocking(move || {
-        let taken = taker.take(&path, message);
+    permit.arrived();
+    // The task owns the permit and the file, so it completes even if the sender disconnects.
+    let installed = tokio::task::spawn_blocking(move || {
+        let installed = installer.take(&path, message);
         drop(file);
-        if taken == Ok(true) {
-            claim.hand_over();
+        if installed == Ok(true) {
+            permit.hand_over();
         }
-        taken
+        installed
     });
-    taken.await.map_err(|error| error.to_string())?
+    installed.await.map_err(|error| error.to_string())?
 }
 
-/// Hands the files of a snapshot on as they arrive.
+/// Streams the checkpoint files to the installer as they arrive.
 async fn take_files(
-    claim: Claim,
-    taker: Arc<dyn TakeSnapshot>,
+    permit: Claim,
+    installer: Arc<dyn TakeSnapshot>,
     message: Box<raftpb::Message>,
     first: BytesMut,
     body: HttpBody,
 ) -> Result<bool, SnapshotRejection> {
-    let (pieces, arriving) = mpsc::channel(PIECES_AHEAD);
-    let taken = on_thread("receive", move || {
+    let (chunks, receiver) = mpsc::channel(PIECES_AHEAD);
+    let installed = on_thread("receive", move || {
         lower_priority();
-        taker.take_files(arriving, message)
+        installer.take_files(receiver, message)
     });
-    let taken = taken.map_err(|error| error.to_string())?;
-    let fed = tokio::select! {
-        fed = feed(&pieces, first, body) => fed,
-        () = claim.replaced() => Err("another one follows".to_owned().into()),
+    let installed = installed.map_err(|error| error.to_string())?;
+    let forwarded = tokio::select! {
+        forwarded = feed(&chunks, first, body) => forwarded,
+        () = permit.replaced() => Err("superseded by a newer snapshot".to_owned().into()),
     };
-    if fed.is_ok() {
-        claim.arrived();
-        // Who takes them may have refused already.
-        let _ = pieces.send(None).await;
+    if forwarded.is_ok() {
+        permit.arrived();
+        // The installer may already have failed.
+        let _ = chunks.send(None).await;
     }
-    drop(pieces);
-    // Also when it is given up: files and place go together.
-    let taken = taken.await.map_err(|error| error.to_string())?;
-    if taken == Ok(true) {
-        claim.hand_over();
+    drop(chunks);
+    // Wait even after an abort: the slot must not be released before the files are removed.
+    let installed = installed.await.map_err(|error| error.to_string())?;
+    if installed == Ok(true) {
+        permit.hand_over();
     }
-    fed.and(taken)
+    forwarded.and(installed)
 }
 
-/// Passes on what arrives, until the end of the body or until nobody takes it: who does not, says why.
+/// Stops early without an error if the receiver is gone, since the installer reports its own.
 async fn feed(
-    pieces: &mpsc::Sender<Piece>,
+    chunks: &mpsc::Sender<Piece>,
     first: BytesMut,
     mut body: HttpBody,
 ) -> Result<(), SnapshotRejection> {
     let mut next = Some(first.freeze());
     while let Some(bytes) = next {
-        if pieces.send(Some(bytes)).await.is_err() {
+        if chunks.send(Some(bytes)).await.is_err() {
             return Ok(());
         }
         next = piece(&mut body).await?;
@@ -254,28 +251,26 @@ async fn feed(
     Ok(())
 }
 
-/// Writes what arrives to a file.
 async fn save(path: &Path, first: BytesMut, mut body: HttpBody) -> Result<(), SnapshotRejection> {
     let text = |error: io::Error| error.to_string();
     let directory = path.parent().unwrap_or(path);
     let mut file = File::create(path).map_err(text)?;
     file.write_all(&first).map_err(text)?;
-    while let Some(piece) = piece(&mut body).await? {
+    while let Some(chunk) = piece(&mut body).await? {
         let disk = OsVfs::default().space(directory).map_err(text)?;
-        disk_space::room(disk, piece.len() as u64)
+        disk_space::room(disk, chunk.len() as u64)
             .map_err(|error| SnapshotRejection::NoSpace(error.to_string()))?;
-        // Page-cache writes of small pieces: the sender is paced.
-        file.write_all(&piece).map_err(text)?;
+        // Blocking is acceptable: these are small page-cache writes, and the sender is throttled.
+        file.write_all(&chunk).map_err(text)?;
     }
     Ok(())
 }
 
-/// Removes a file that is no longer needed, however its use ended.
 struct Cleaned(PathBuf);
 
 impl Drop for Cleaned {
     fn drop(&mut self) {
-        // It may not be there; nothing depends on it.
+        // Best effort: the file may not exist.
         let _ = std::fs::remove_file(&self.0);
     }
 }
@@ -288,21 +283,21 @@ mod tests {
     fn a_state_that_came_or_broke_off_is_under_way_no_more() {
         let metrics = Arc::new(Metrics::new(false));
         let begin = || Counted::begin(Arc::clone(&metrics), MemberId(0xab));
-        let told = |name: &str| {
+        let metric_value = |name: &str| {
             let line = format!("etcd_network_snapshot_receive_{name}{{From=\"ab\"}} ");
             let page = metrics.render();
             let value = page.lines().find_map(|it| it.strip_prefix(&line));
-            value.map_or(0, |value| value.parse().expect("a count"))
+            value.map_or(0, |value| value.parse().expect("numeric metric value"))
         };
-        let all = || ["inflights_total", "success", "failures"].map(told);
-        let counted = begin();
+        let all = || ["inflights_total", "success", "failures"].map(metric_value);
+        let guard = begin();
         assert_eq!(all(), [1, 0, 0]);
-        assert!(counted.end(Ok::<_, SnapshotRejection>(true)).is_ok());
+        assert!(guard.end(Ok::<_, SnapshotRejection>(true)).is_ok());
         assert_eq!(all(), [0, 1, 0]);
-        let refused = SnapshotRejection::Refused("given up".to_owned());
+        let refused = SnapshotRejection::Refused("transfer aborted".to_owned());
         assert!(begin().end(Err::<bool, _>(refused)).is_err());
         assert_eq!(all(), [0, 1, 1]);
-        // The request is dropped before it finishes.
+        // A sender that disconnects cancels the request. The gauge must not stay at 1.
         drop(begin());
         assert_eq!(all(), [0, 1, 2]);
     }

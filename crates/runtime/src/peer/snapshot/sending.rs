@@ -1,4 +1,4 @@
-//! Sending the snapshot to a follower that fell behind.
+//! Sends a snapshot to a lagging follower.
 
 use std::io::{self};
 use std::sync::Arc;
@@ -27,46 +27,45 @@ use kvorum_transport::{AnswerBody, BodyPieces, HttpResponse, OutgoingRequest};
 
 use super::{FILES_PATH, Form, NO_SPACE_STATUS, PIECES_AHEAD, SILENCE_MAX, on_thread};
 
-/// Bytes of a piece.
 const PIECE_BYTES: usize = 64 * 1024;
 
-/// Pairs that are sized in one step.
+/// Key-value pairs visited per step when computing the file size.
 const SIZING_PAIRS: usize = 10_000;
 
-/// Time that a peer gets to make a snapshot its state, after its last byte. TCP finds out earlier that its host is gone.
+/// How long the peer may take to install the snapshot after its last byte. TCP keepalive detects a dead host
+/// sooner.
 const CONFIRMATION: Duration = Duration::from_secs(600);
 
-/// Pause after such an answer, before the same is tried again: it takes an operator to make room.
+/// Long, because freeing space on the peer takes an operator.
 const NO_ROOM_PAUSE: Duration = Duration::from_secs(10);
 
-/// Longest text of an answer that is read, in bytes.
 const ANSWER_BYTES_MAX: usize = 4096;
 
-/// Pieces that another task makes.
+/// A request body fed by the encoder thread.
 struct Pieces {
     first: Option<Bytes>,
     rest: mpsc::Receiver<Bytes>,
-    /// Changes with each piece that is taken; true when all are.
+    /// Updated for every chunk sent; true after the last.
     taken: watch::Sender<bool>,
 }
 
 impl BodyPieces for Pieces {
     fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
-        let piece = match self.first.take() {
+        let chunk = match self.first.take() {
             Some(first) => Some(first),
             None => ready!(self.rest.poll_recv(cx)),
         };
-        self.taken.send_replace(piece.is_none());
-        Poll::Ready(piece)
+        self.taken.send_replace(chunk.is_none());
+        Poll::Ready(chunk)
     }
 }
 
-/// Ends when a peer took no piece for too long, or does not confirm what it took.
-async fn silence(mut taken: watch::Receiver<bool>) {
-    while !*taken.borrow_and_update() {
-        match timeout(SILENCE_MAX, taken.changed()).await {
+/// Completes if the peer stops reading, or does not confirm the snapshot in time.
+async fn silence(mut progress: watch::Receiver<bool>) {
+    while !*progress.borrow_and_update() {
+        match timeout(SILENCE_MAX, progress.changed()).await {
             Ok(Ok(())) => {}
-            // The connection is gone, and with it the pieces: the request tells why.
+            // The body was dropped with the connection. The request reports the error.
             Ok(Err(_)) => break,
             Err(_) => return,
         }
@@ -74,10 +73,10 @@ async fn silence(mut taken: watch::Receiver<bool>) {
     sleep(CONFIRMATION).await;
 }
 
-/// Sends a snapshot in the background; consensus hears how it ended.
+/// Sends a snapshot in the background and reports the result to consensus.
 ///
-/// It has a thread of its own that gives way to others, the connection included: where clients' calls are served, a
-/// connection that always has more to send and a peer that always takes more would hold them up for milliseconds.
+/// The transfer, including its connection, runs on a dedicated low-priority thread. On a shared worker, a
+/// connection that is always writable would delay client requests by milliseconds.
 pub(in crate::peer) fn send(
     link: &Arc<Link>,
     number: SnapshotNumber,
@@ -89,19 +88,19 @@ pub(in crate::peer) fn send(
     let metrics = link.local().published.metrics();
     metrics.snapshot_send_inflights.with(&[&label]).add(1.0);
     info!("remote-peer-id" = %link.id, "sending database snapshot");
-    let own = Arc::clone(link);
+    let thread_link = Arc::clone(link);
     let send = move || {
         lower_priority();
         let runtime = Builder::new_current_thread().enable_all().build();
-        let sent = runtime.and_then(|runtime| runtime.block_on(post(&own, *message, snapshot)));
-        tell(&own, number, sent, started);
+        let sent = runtime.and_then(|runtime| runtime.block_on(post(&thread_link, *message, snapshot)));
+        tell(&thread_link, number, sent, started);
     };
     if let Err(error) = on_thread("snapshot-send", send) {
         tell(link, number, Err(error), started);
     }
 }
 
-/// Tells everybody how it ended.
+/// Reports the result to the log, the metrics and consensus.
 fn tell(link: &Link, number: SnapshotNumber, sent: io::Result<(Form, u64)>, started: Instant) {
     let (to, took) = (link.id, started.elapsed());
     let label = to.to_string();
@@ -137,49 +136,49 @@ async fn post(
     mut message: raftpb::Message,
     mut snapshot: Backend,
 ) -> io::Result<(Form, u64)> {
-    let form = form_for(link).await?;
-    if form == Form::Database {
-        // An official member may be of an older release than ours.
+    let format = form_for(link).await?;
+    if format == Form::Database {
+        // An etcd member may run an older release.
         snapshot = snapshot.written_for_cluster();
         message.snapshot = Some(snapshot.raft_snapshot());
     }
     let mut head = BytesMut::new();
     head.put_u64(message.encoded_len() as u64);
     message.encode_raw(&mut head);
-    let (pieces, mut rest) = mpsc::channel(PIECES_AHEAD);
+    let (chunks, mut rest) = mpsc::channel(PIECES_AHEAD);
     let throttle = Throttle::new(link.local().latency.clone());
     let encoded = on_thread("snapshot", move || {
         let out = ChunkSink {
-            pieces,
+            pieces: chunks,
             throttle,
             sent: 0,
         };
-        match form {
+        match format {
             Form::Database => encode_database(&snapshot, head.freeze(), out),
             Form::Files => encode_files(&snapshot, head.freeze(), out),
         }
     })?;
-    // None when the snapshot cannot be read: that is told in the end, and the peer refuses what is cut short.
+    // `None` if encoding failed. The peer then rejects the truncated body, so the transfer still fails.
     let first = rest.recv().await;
     let mut connection = link.dial().await?;
-    let (taken, progress) = watch::channel(false);
-    let body = Pieces { first, rest, taken };
+    let (progress_sender, progress) = watch::channel(false);
+    let body = Pieces { first, rest, taken: progress_sender };
     let mut headers = contact::headers(link.local(), None);
     headers.push(("Content-Type", "application/octet-stream".to_owned()));
     let request = OutgoingRequest {
         method: "POST",
-        path: form.path().to_owned(),
+        path: format.path().to_owned(),
         headers,
         body: AnswerBody::Pieces(Box::new(body)),
     };
-    let answered = async {
+    let exchange = async {
         let response = connection.send(request).await?;
         let status = response.status;
         let text = response.body.whole(ANSWER_BYTES_MAX).await;
         io::Result::Ok((status, text.unwrap_or_default()))
     };
     let (status, text) = tokio::select! {
-        answer = answered => answer?,
+        result = exchange => result?,
         () = silence(progress) => return Err(io::ErrorKind::TimedOut.into()),
     };
     if status == NO_SPACE_STATUS {
@@ -189,12 +188,11 @@ async fn post(
     pipeline::check(link, status, &text)?;
     let bytes = encoded.await.map_err(io::Error::other)??;
     link.sent_bytes.add(bytes);
-    Ok((form, bytes))
+    Ok((format, bytes))
 }
 
-/// Asks the peer in which form it takes a snapshot.
 async fn form_for(link: &Link) -> io::Result<Form> {
-    let asked = async {
+    let exchange = async {
         let mut connection = link.dial().await?;
         let request = OutgoingRequest {
             method: "GET",
@@ -207,12 +205,11 @@ async fn form_for(link: &Link) -> io::Result<Form> {
         let text = response.body.whole(ANSWER_BYTES_MAX).await;
         io::Result::Ok((status, text.unwrap_or_default()))
     };
-    let late = |_| io::Error::from(io::ErrorKind::TimedOut);
-    let (status, text) = timeout(SILENCE_MAX, asked).await.map_err(late)??;
+    let timed_out = |_| io::Error::from(io::ErrorKind::TimedOut);
+    let (status, text) = timeout(SILENCE_MAX, exchange).await.map_err(timed_out)??;
     Ok(form_of(status, &text))
 }
 
-/// What the answer to that question means.
 fn form_of(status: u16, text: &[u8]) -> Form {
     let newest = std::str::from_utf8(text).ok();
     let newest = newest.and_then(|text| text.trim().parse::<u32>().ok());
@@ -222,22 +219,19 @@ fn form_of(status: u16, text: &[u8]) -> Form {
     }
 }
 
-/// Answers it.
 pub(in crate::peer) fn forms(links: &Links) -> HttpResponse {
     let text = format!("{}\n", stream::FORM);
     of_cluster(links.local().identity, answers::ok("text/plain", text))
 }
 
-/// Where an encoded snapshot goes.
 struct ChunkSink {
     pieces: mpsc::Sender<Bytes>,
     throttle: Throttle,
-    /// Bytes of the snapshot so far.
     sent: u64,
 }
 
 impl ChunkSink {
-    /// Passes bytes on, as soon as they may go; false when nobody takes them.
+    /// Waits for the throttle, then sends the chunk. Returns false if the receiver is gone.
     fn send(&mut self, bytes: Bytes) -> bool {
         self.sent += bytes.len() as u64;
         let pause = self.throttle.pause(bytes.len() as u64);
@@ -261,27 +255,27 @@ fn encode_database(snapshot: &Backend, head: Bytes, mut out: ChunkSink) -> io::R
     if out.pieces.blocking_send(head).is_err() {
         return Ok(0);
     }
-    while let Some(piece) = encoding.blob(PIECE_BYTES).map_err(io::Error::other)? {
-        if !out.send(piece) {
+    while let Some(chunk) = encoding.blob(PIECE_BYTES).map_err(io::Error::other)? {
+        if !out.send(chunk) {
             break;
         }
     }
     Ok(out.sent)
 }
 
-/// The same with the files of the snapshot.
+/// Like `encode_database`, for checkpoint files.
 fn encode_files(snapshot: &Backend, head: Bytes, mut out: ChunkSink) -> io::Result<u64> {
     let mut sending = Sending::new(snapshot);
     if out.pieces.blocking_send(head).is_err() {
         return Ok(0);
     }
     loop {
-        let is_taken = match sending.step().map_err(io::Error::other)? {
+        let keep_going = match sending.step().map_err(io::Error::other)? {
             SendStep::Read(_) => !out.pieces.is_closed(),
             SendStep::Bytes(bytes) => out.send(bytes),
             SendStep::End => false,
         };
-        if !is_taken {
+        if !keep_going {
             break;
         }
     }
