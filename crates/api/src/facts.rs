@@ -1,4 +1,4 @@
-//! What the health checks ask of the member.
+//! Provides the running member's status to the health checks.
 
 use kvorum_mvcc::Interval;
 use kvorum_proto::etcdserverpb::AlarmType;
@@ -8,7 +8,7 @@ use kvorum_member::backend::storage_version;
 use kvorum_runtime::Member;
 use kvorum_runtime::errors::text;
 
-/// The member behind the health endpoints.
+/// Exposes a running member to the health endpoints.
 pub struct MemberFacts(pub Member);
 
 impl HealthFacts for MemberFacts {
@@ -41,20 +41,20 @@ impl HealthFacts for MemberFacts {
 
     fn probe(&self, read: ProbeRead, done: ProbeSink) {
         let member = self.0.clone();
-        let look = move || {
-            // The answer is of no interest, only that there is one.
+        let read_key = move || {
+            // Only completion matters, not the result.
             let _ = member
                 .view()
                 .count(&Interval::single(bytes::Bytes::new()), 0);
             Ok(())
         };
         match read {
-            ProbeRead::Serializable => done.send(look()),
+            ProbeRead::Serializable => done.send(read_key()),
             ProbeRead::Linearizable => self.0.read_index_now(move |confirmed| {
                 done.send(
                     confirmed
                         .map_err(|error| text(error).to_owned())
-                        .and_then(|()| look()),
+                        .and_then(|()| read_key()),
                 );
             }),
         }

@@ -1,4 +1,4 @@
-//! Everything that answers clients: the services of etcd behind gRPC, and the pages behind HTTP/1.
+//! The client-facing APIs: etcd's gRPC services and the HTTP/1 endpoints.
 
 pub mod facts;
 pub mod http;

@@ -87,7 +87,7 @@ fn allows(list: &[String], name: &str) -> bool {
 fn unknown_host(host: &str) -> String {
     format!(
         "The Host header of this request names a host that is not allowed.\n\n\
-         This protects the member against DNS rebinding (CVE-2018-5702). To let the host in, do one of these:\n\
+         This protects the member against DNS rebinding (CVE-2018-5702). To allow the host, do one of these:\n\
          - serve clients over TLS, where the check is not needed\n\
          - add the host to the whitelist: etcd --host-whitelist {host:?}\n"
     )

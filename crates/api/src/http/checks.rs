@@ -1,4 +1,4 @@
-//! `/livez` and `/readyz`: named checks, together or one by one.
+//! `/livez` and `/readyz`: named health checks, run as a group or individually.
 //!
 //! Source: v3.7.1 `server/etcdserver/api/etcdhttp/health.go`.
 
@@ -8,7 +8,6 @@ use kvorum_metrics::Metrics;
 use kvorum_transport::HttpResponse;
 use kvorum_transport::answers;
 
-/// One check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Check {
     DataCorruption,
@@ -25,7 +24,7 @@ pub(super) enum Group {
 }
 
 impl Group {
-    /// The group at `path`, with the one check that a sub path names.
+    /// Returns the group, and the single check if a subpath names one.
     pub(super) fn at(path: &str) -> Option<(Self, Option<Check>)> {
         for group in [Self::Live, Self::Ready] {
             let Some(rest) = path
@@ -76,21 +75,21 @@ impl Check {
         }
     }
 
-    async fn run(self, facts: &dyn HealthFacts) -> Result<(), String> {
+    async fn run(self, source: &dyn HealthFacts) -> Result<(), String> {
         match self {
-            Self::DataCorruption if facts.alarms().contains(&ActiveAlarm::Corrupt) => {
+            Self::DataCorruption if source.alarms().contains(&ActiveAlarm::Corrupt) => {
                 Err("alarm activated: CORRUPT".to_owned())
             }
-            Self::NonLearner if facts.is_learner() => Err("not supported for learner".to_owned()),
+            Self::NonLearner if source.is_learner() => Err("not supported for learner".to_owned()),
             Self::DataCorruption | Self::NonLearner => Ok(()),
-            Self::SerializableRead => probe(facts, ProbeRead::Serializable).await,
-            Self::LinearizableRead => probe(facts, ProbeRead::Linearizable).await,
+            Self::SerializableRead => probe(source, ProbeRead::Serializable).await,
+            Self::LinearizableRead => probe(source, ProbeRead::Linearizable).await,
         }
     }
 }
 
 pub(super) async fn answer(
-    facts: &dyn HealthFacts,
+    source: &dyn HealthFacts,
     metrics: &Metrics,
     (group, only): (Group, Option<Check>),
     query: &str,
@@ -100,9 +99,9 @@ pub(super) async fn answer(
         None => included(group, &query::values(query, "exclude")),
     };
     let mut lines = String::new();
-    let mut good = true;
+    let mut all_passed = true;
     for check in checks {
-        let outcome = check.run(facts).await;
+        let outcome = check.run(source).await;
         let (name, group) = (check.name(), group.name());
         let (value, status) = if outcome.is_ok() {
             (1.0, "success")
@@ -117,12 +116,12 @@ pub(super) async fn answer(
         match outcome {
             Ok(()) => lines.push_str(&format!("[+]{name} ok\n")),
             Err(error) => {
-                good = false;
+                all_passed = false;
                 lines.push_str(&format!("[-]{name} failed: {error}\n"));
             }
         }
     }
-    if !good {
+    if !all_passed {
         tracing::error!(
             path = group.name(),
             reason = lines,

@@ -1,4 +1,4 @@
-//! What the HTTP handlers ask of the member.
+//! The member status that the HTTP handlers depend on.
 
 use tokio::sync::oneshot;
 
@@ -14,7 +14,7 @@ pub enum ActiveAlarm {
 }
 
 impl ActiveAlarm {
-    /// The name in health answers and in `exclude=`.
+    /// The name used in health responses and in `exclude=`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -25,7 +25,7 @@ impl ActiveAlarm {
     }
 }
 
-/// How a probe reads.
+/// The consistency level of a health probe's read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProbeRead {
     /// Confirmed by a quorum.
@@ -34,36 +34,35 @@ pub enum ProbeRead {
     Serializable,
 }
 
-/// Takes the outcome of a probe read, from any thread. Dropped unanswered it counts as a stopped server.
+/// Receives a probe's result from any thread. Dropping it reports "server stopped".
 #[derive(Debug)]
 pub struct ProbeSink {
     answer: oneshot::Sender<Result<(), String>>,
 }
 
 impl ProbeSink {
-    /// A sink and the future end of it.
     pub(super) fn new() -> (Self, oneshot::Receiver<Result<(), String>>) {
-        let (answer, outcome) = oneshot::channel();
-        (Self { answer }, outcome)
+        let (sender, receiver) = oneshot::channel();
+        (Self { answer: sender }, receiver)
     }
 
-    /// Answers the probe; the error is the text of the failed range.
+    /// Completes the probe. The error is the failed read's message.
     pub fn send(self, outcome: Result<(), String>) {
-        // A prober that went away does not need the answer.
+        // The HTTP client may have disconnected.
         let _ = self.answer.send(outcome);
     }
 }
 
-/// Reads through the member. The error is the text that health answers show.
-pub(super) async fn probe(facts: &dyn HealthFacts, read: ProbeRead) -> Result<(), String> {
+/// The error is the message shown in health responses.
+pub(super) async fn probe(source: &dyn HealthFacts, read: ProbeRead) -> Result<(), String> {
     let (sink, outcome) = ProbeSink::new();
-    facts.probe(read, sink);
+    source.probe(read, sink);
     outcome
         .await
         .unwrap_or_else(|_| Err("etcdserver: server stopped".to_owned()))
 }
 
-/// What the HTTP handlers ask of the member. Every method returns at once.
+/// The member status that the HTTP handlers depend on. No method may block.
 pub trait HealthFacts: Send + Sync + 'static {
     /// Active alarms of the whole cluster.
     fn alarms(&self) -> Vec<ActiveAlarm>;
@@ -74,8 +73,7 @@ pub trait HealthFacts: Send + Sync + 'static {
     /// Whether this member is a learner.
     fn is_learner(&self) -> bool;
 
-    /// Reads one key with limit 1 and answers whether that worked. The member bounds the time itself: an own
-    /// request time-out of 5 s plus two election timeouts.
+    /// Reads one key and reports the result to `done`. The member's request timeout applies.
     fn probe(&self, read: ProbeRead, done: ProbeSink);
 
     /// Cluster version such as `3.7.0`; `None` before it is decided.

@@ -14,9 +14,9 @@ const COMMON_NAME_IGNORED: &str = "CommonName of client sending a request agains
 
 /// A client port with the JSON gateway.
 pub struct GatewayPort {
-    /// Answers all other requests.
+    /// Handles all other requests.
     pub pages: HttpPort,
-    /// Answers requests under `/v3/`.
+    /// Handles requests under `/v3/`.
     pub gateway: Arc<Gateway>,
     /// Knows whether authentication is on.
     pub member: Member,
@@ -55,9 +55,9 @@ impl HttpHandler for GatewayPort {
         }
         let cors = access::cors_headers(&self.pages.options().cors, &request);
         Box::pin(async move {
-            let mut answer = gateway.answer(&request, body).await;
-            answer.headers.extend(cors);
-            answer
+            let mut response = gateway.answer(&request, body).await;
+            response.headers.extend(cors);
+            response
         })
     }
 }

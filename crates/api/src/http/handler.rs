@@ -1,4 +1,4 @@
-//! From a request to its handler, with the checks that come before.
+//! Checks and routes HTTP requests.
 //!
 //! Source: v3.7.1 `server/embed/serve.go` (`accessController`) and `server/etcdserver/api/etcdhttp`.
 
@@ -12,23 +12,23 @@ use kvorum_metrics::{self as metrics, Metrics};
 use kvorum_transport::{HttpHandler, HttpReply, HttpRequest, HttpResponse};
 use kvorum_transport::{answers, gzip};
 
-/// Which paths a port offers.
+/// Determines which paths a port serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Paths {
     /// Everything, behind the host whitelist and with CORS headers: client ports.
     Client,
-    /// Health and metrics alone, without those checks: `--listen-metrics-urls`.
+    /// Only health and metrics, without those checks: `--listen-metrics-urls`.
     Metrics,
-    /// The version alone: `--listen-peer-urls`.
+    /// Only `/version`: `--listen-peer-urls`.
     Peers,
 }
 
-/// What the flags say about HTTP.
+/// HTTP settings derived from the flags.
 #[derive(Clone, Debug)]
 pub struct HttpOptions {
-    /// `--cors`: origins; empty or with `*` all.
+    /// Allowed origins (`--cors`). An empty list or `*` allows all.
     pub cors: Vec<String>,
-    /// `--host-whitelist`: host names; empty or with `*` all.
+    /// Allowed host names (`--host-whitelist`). An empty list or `*` allows all.
     pub host_whitelist: Vec<String>,
     /// The version of etcd that the server claims, such as `3.7.1`.
     pub server_version: &'static str,
@@ -38,7 +38,7 @@ pub struct HttpOptions {
     pub serves_profiles: bool,
 }
 
-/// Answers the HTTP/1 requests of one port.
+/// Serves the health, version, metrics and debug pages of one port.
 pub struct HttpPort {
     inner: Arc<Inner>,
 }
@@ -54,15 +54,15 @@ impl HttpPort {
     /// A handler for the ports of one kind.
     #[must_use]
     pub fn new(
-        paths: Paths,
+        kind: Paths,
         options: HttpOptions,
-        facts: Arc<dyn HealthFacts>,
+        health: Arc<dyn HealthFacts>,
         metrics: Arc<Metrics>,
     ) -> Self {
         let inner = Inner {
-            paths,
+            paths: kind,
             options,
-            facts,
+            facts: health,
             metrics,
         };
         Self {

@@ -1,4 +1,4 @@
-//! `/health`: one yes or no with a reason.
+//! `/health`: a single verdict with a reason.
 //!
 //! Source: v3.7.1 `server/etcdserver/api/etcdhttp/health.go`.
 
@@ -9,14 +9,14 @@ use kvorum_transport::HttpResponse;
 use kvorum_transport::answers;
 
 pub(super) async fn answer(
-    facts: &dyn HealthFacts,
+    source: &dyn HealthFacts,
     metrics: &Metrics,
     query: &str,
 ) -> HttpResponse {
     let excluded = query::values(query, "exclude");
     let serializable = query::pairs(query).find(|(name, _)| name == "serializable");
     let serializable = serializable.is_some_and(|(_, value)| value == "true");
-    match examine(facts, &excluded, serializable).await {
+    match examine(source, &excluded, serializable).await {
         Ok(()) => {
             metrics.health_success.increment();
             answers::text(r#"{"health":"true","reason":""}"#)
@@ -34,14 +34,14 @@ pub(super) async fn answer(
 }
 
 async fn examine(
-    facts: &dyn HealthFacts,
+    source: &dyn HealthFacts,
     excluded: &[String],
     serializable: bool,
 ) -> Result<(), String> {
-    if let Some(alarm) = worst_alarm(facts, excluded) {
+    if let Some(alarm) = worst_alarm(source, excluded) {
         return Err(format!("ALARM {}", alarm.name()));
     }
-    if !serializable && !facts.has_leader() {
+    if !serializable && !source.has_leader() {
         return Err("RAFT NO LEADER".to_owned());
     }
     let read = if serializable {
@@ -49,12 +49,11 @@ async fn examine(
     } else {
         ProbeRead::Linearizable
     };
-    let outcome = probe(facts, read).await;
+    let outcome = probe(source, read).await;
     outcome.map_err(|error| format!("RANGE ERROR:{error}"))
 }
 
-/// The first alarm that is not excluded.
-fn worst_alarm(facts: &dyn HealthFacts, excluded: &[String]) -> Option<ActiveAlarm> {
-    let mut alarms = facts.alarms().into_iter();
+fn worst_alarm(source: &dyn HealthFacts, excluded: &[String]) -> Option<ActiveAlarm> {
+    let mut alarms = source.alarms().into_iter();
     alarms.find(|alarm| !excluded.iter().any(|name| name == alarm.name()))
 }

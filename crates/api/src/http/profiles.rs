@@ -29,7 +29,7 @@ const INDEX: &str = "/debug/pprof/profile?seconds=30  CPU profile, for `go tool 
                      /debug/pprof/cmdline             command line of the process\n\n\
                      This server is not a Go program, so the pages about Go's runtime do not exist here.\n";
 
-/// Answers a request below `/debug/`.
+/// Handles requests under `/debug/`.
 pub(super) async fn answer(request: &HttpRequest) -> HttpResponse {
     match request.path.trim_start_matches("/debug/") {
         "pprof" | "pprof/" => answers::text(INDEX),

@@ -1,34 +1,33 @@
-//! The query of a URL.
+//! Parses URL query strings.
 
-/// Pairs of a query such as `a=1&b&c=%20`, decoded as forms are; a name without a value has an empty one.
+/// Form-decodes a query such as `a=1&b&c=%20`. A name without a value gets an empty one.
 pub(super) fn pairs(query: &str) -> impl Iterator<Item = (String, String)> + '_ {
-    let pieces = query.split('&').filter(|piece| !piece.is_empty());
-    pieces.map(|piece| {
-        let (name, value) = piece.split_once('=').unwrap_or((piece, ""));
+    let parts = query.split('&').filter(|part| !part.is_empty());
+    parts.map(|part| {
+        let (name, value) = part.split_once('=').unwrap_or((part, ""));
         (decode(name), decode(value))
     })
 }
 
-/// Values of one name that are not empty.
 pub(super) fn values(query: &str, name: &str) -> Vec<String> {
     let found = pairs(query).filter(|(key, value)| key == name && !value.is_empty());
     found.map(|(_, value)| value).collect()
 }
 
-/// Decodes `+` and `%XX`. What is not an escape stays as it is.
+/// Decodes `+` and `%XX`. Invalid escapes are left unchanged.
 fn decode(text: &str) -> String {
     let bytes = text.as_bytes();
     let mut decoded = Vec::with_capacity(bytes.len());
-    let mut place = 0;
-    while let Some(byte) = bytes.get(place) {
-        let escape = bytes.get(place + 1..place + 3).filter(|_| *byte == b'%');
+    let mut index = 0;
+    while let Some(byte) = bytes.get(index) {
+        let escape = bytes.get(index + 1..index + 3).filter(|_| *byte == b'%');
         let escape = escape.and_then(|digits| std::str::from_utf8(digits).ok());
         if let Some(value) = escape.and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
             decoded.push(value);
-            place += 3;
+            index += 3;
         } else {
             decoded.push(if *byte == b'+' { b' ' } else { *byte });
-            place += 1;
+            index += 1;
         }
     }
     String::from_utf8_lossy(&decoded).into_owned()

@@ -1,4 +1,4 @@
-//! Requests and the exact answers to them.
+//! Checks the exact HTTP responses.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use super::{ActiveAlarm, HealthFacts, HttpOptions, HttpPort, Paths, ProbeRead, P
 use kvorum_metrics::Metrics;
 use kvorum_transport::{HttpHandler, HttpRequest, HttpResponse};
 
-/// A member in any state a test wants; healthy by default.
+/// Healthy by default.
 struct Member {
     alarms: Vec<ActiveAlarm>,
     leader: bool,
@@ -48,7 +48,7 @@ impl HealthFacts for Member {
             ProbeRead::Serializable => self.serializable,
         };
         match outcome {
-            // Stands for a member that stops without an answer.
+            // Simulates a member that stops without responding.
             Err("") => drop(done),
             other => done.send(other.map_err(str::to_owned)),
         }
@@ -79,7 +79,7 @@ const CLIENT: Setup = Setup {
     is_secure: false,
 };
 
-/// Sends one request, `method target`.
+/// `request` has the form `METHOD target`.
 fn send(member: Member, setup: &Setup, request: &str) -> HttpResponse {
     let texts = |list: &[&str]| list.iter().map(|text| (*text).to_owned()).collect();
     let options = HttpOptions {
@@ -114,7 +114,7 @@ fn send(member: Member, setup: &Setup, request: &str) -> HttpResponse {
     runtime.block_on(reply)
 }
 
-/// The status and body of a client port's answer.
+/// Checks the status and body returned by a client port.
 fn check(member: Member, request: &str, status: u16, body: &str) {
     let reply = send(member, &CLIENT, request);
     assert_eq!(
@@ -264,12 +264,12 @@ fn other_paths_answer_as_official_ones() {
     let version =
         r#"{"etcdserver":"3.7.1","etcdcluster":"3.7.0","storage":"3.7.0","kvorum":"0.1.0"}"#;
     check(Member::default(), "GET /version", 200, version);
-    let young = Member {
+    let undecided = Member {
         cluster_version: None,
         ..Member::default()
     };
     let version = r#"{"etcdserver":"3.7.1","etcdcluster":"not_decided","storage":"unknown","kvorum":"0.1.0"}"#;
-    check(young, "GET /version", 200, version);
+    check(undecided, "GET /version", 200, version);
     for request in [
         "GET /",
         "GET /nothing",

@@ -9,9 +9,9 @@ use super::{HttpOptions, access};
 
 /// A client port with the v2 API.
 pub struct V2Port {
-    /// Answers requests under `/v2/`.
+    /// Handles requests under `/v2/`.
     pub service: Arc<V2Service>,
-    /// Answers all other requests.
+    /// Handles all other requests.
     pub others: Arc<dyn HttpHandler>,
     /// Has the host whitelist and the CORS origins.
     pub options: HttpOptions,
@@ -32,9 +32,9 @@ impl HttpHandler for V2Port {
         let service = Arc::clone(&self.service);
         let cors = access::cors_headers(&self.options.cors, &request);
         Box::pin(async move {
-            let mut answer = service.answer(&request, body).await;
-            answer.headers.extend(cors);
-            answer
+            let mut response = service.answer(&request, body).await;
+            response.headers.extend(cors);
+            response
         })
     }
 }

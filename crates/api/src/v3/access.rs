@@ -14,7 +14,6 @@ use kvorum_transport::{Call, ReplySink, Turn};
 
 use super::{Api, status};
 
-/// Returns the token of a call.
 pub(super) fn token(call: &Call) -> Option<&[u8]> {
     let metadata = &call.metadata;
     metadata

@@ -22,7 +22,7 @@ use super::{Api, access, body, decode, decode_or_answer, status};
 /// The longest name of a user or role. Names are keys in etcd's database file, which allows no more.
 const NAME_BYTES_MAX: usize = 32_768;
 
-/// Answers every method but Authenticate. As in etcd, even those that only read go through the log.
+/// Handles every method except Authenticate. As in etcd, even the read-only ones go through the log.
 pub(super) fn manage(api: &Arc<Api>, rpc: AuthRpc, call: Call, message: Bytes, reply: ReplySink) {
     let (member, bytes_max) = (api.member.clone(), api.limits.request_bytes_max);
     api.answer_by_task(reply, async move {
@@ -59,7 +59,7 @@ async fn execute(
     call: &Call,
     mut request: Payload,
 ) -> Result<Response, RequestError> {
-    // Checked before a password is hashed, so that strangers cannot use up the CPU.
+    // Authorize before hashing, so that unauthorized callers cannot exhaust the CPU.
     let mut user = access::authorize_proposal(member, call, &request);
     if user.is_err() {
         member.confirm_read().await?;
@@ -141,6 +141,6 @@ async fn issue_simple_token(member: &Member, user: &str) -> Result<String, Reque
             answer: AuthAnswer::LoggedIn(index),
             ..
         } => Ok(SimpleTokens::format(&secret, index)),
-        _ => unreachable!("apply answers a login with the index of its entry"),
+        _ => unreachable!("applying a login always returns its log index"),
     }
 }

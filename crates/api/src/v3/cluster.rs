@@ -17,7 +17,7 @@ use kvorum_transport::{Call, ReplySink, Turn};
 pub(super) fn member_list(api: &Arc<Api>, turn: &mut Turn, message: Bytes, reply: ReplySink) {
     let request: MemberListRequest = decode_or_answer!(message, reply);
     let member = api.member.clone();
-    let answer = move || {
+    let respond = move || {
         body(&MemberListResponse {
             // Headers of this service carry no revision.
             header: Some(member.header(0)),
@@ -25,11 +25,11 @@ pub(super) fn member_list(api: &Arc<Api>, turn: &mut Turn, message: Bytes, reply
         })
     };
     if !request.linearizable {
-        return reply.send(answer());
+        return reply.send(respond());
     }
     api.member
         .read_index(turn, move |confirmed| match confirmed {
-            Ok(()) => reply.send(answer()),
+            Ok(()) => reply.send(respond()),
             Err(error) => reply.send(Err(status(error))),
         });
 }
@@ -66,7 +66,7 @@ pub(super) fn member_remove(api: &Arc<Api>, message: Bytes, reply: ReplySink) {
 
 pub(super) fn member_update(api: &Arc<Api>, message: Bytes, reply: ReplySink) {
     let request: MemberUpdateRequest = decode_or_answer!(message, reply);
-    // Official servers commit anything here, and their peers crash on it.
+    // etcd commits invalid URLs here, and its peers then crash on them.
     let urls = match reconfigure::check_urls(&request.peer_ur_ls) {
         Ok(urls) => urls,
         Err(error) => return reply.send(Err(status(error))),

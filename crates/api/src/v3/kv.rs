@@ -1,4 +1,4 @@
-//! Reads and writes of the store.
+//! The KV service.
 
 use std::cell::RefCell;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -27,7 +27,7 @@ pub(super) fn range(api: &Arc<Api>, turn: &mut Turn, call: Call, message: Bytes,
         return reply.send(Err(status(error)));
     }
     let serializable = request.serializable;
-    let is_short = request.range_end.is_empty();
+    let is_single_key = request.range_end.is_empty();
     let member = api.member.clone();
     let since = Instant::now();
     let run = move || {
@@ -38,12 +38,13 @@ pub(super) fn range(api: &Arc<Api>, turn: &mut Turn, call: Call, message: Bytes,
         member.range_answered(since);
         result
     };
-    // The read itself runs where the connection lives, not on the core thread, and when its answer has room there.
+    // The read runs in the connection's task, not on the core thread, once there is buffer space for its
+    // response.
     if serializable {
         return reply.run(run);
     }
-    // One key is read at once. A list is read after all requests of its turn, so that no put waits for it.
-    if is_short && api.member.reads_at_once() {
+    // A single key is read immediately. A range is deferred to the end of the turn, so that it delays no put.
+    if is_single_key && api.member.reads_at_once() {
         return reply.run_here(run);
     }
     api.member
@@ -64,10 +65,10 @@ fn authorize_range(
     access::authorize_read(member, call, view, |it| it.check_read(key, range_end)).map_err(status)
 }
 
-/// Longer lists are encoded while they are sent, so that one that nobody takes costs no copy of it.
+/// Larger responses are encoded while being sent, so a stalled client does not pin a full copy.
 const WHOLE_BYTES_MAX: usize = 1 << 20;
 
-/// More bytes than a header takes: four numbers with a key each.
+/// Four varints with a one-byte tag each.
 const HEADER_BYTES_MAX: usize = 4 * (1 + 10);
 
 fn execute(member: &Member, view: &View, request: &RangeRequest) -> Result<Body, Status> {
@@ -79,10 +80,10 @@ fn execute(member: &Member, view: &View, request: &RangeRequest) -> Result<Body,
         RangeError::TooLarge { bytes } => Body::too_large(bytes),
     })?;
     let header = member.header(view.current_revision());
-    let (mut room, bytes) = ([0; HEADER_BYTES_MAX], header.encoded_len());
-    // There is room for the longest numbers.
-    let _ = header.encode(&mut &mut room[..]);
-    let header = Some(&room[..bytes]);
+    let (mut buffer, bytes) = ([0; HEADER_BYTES_MAX], header.encoded_len());
+    // Cannot fail: the buffer fits the largest header.
+    let _ = header.encode(&mut &mut buffer[..]);
+    let header = Some(&buffer[..bytes]);
     let length = found.encoded_len(header);
     if length > WHOLE_BYTES_MAX {
         return Ok(Body::in_pieces(length, found.into_pieces(header)));
@@ -92,7 +93,6 @@ fn execute(member: &Member, view: &View, request: &RangeRequest) -> Result<Body,
     }))
 }
 
-/// Whether a range asks for no more than the state of this member.
 pub(super) fn is_serializable(message: &Bytes) -> bool {
     RangeRequest::decode(message.clone()).is_ok_and(|request| request.serializable)
 }
@@ -121,7 +121,7 @@ pub(super) fn delete_range(
     propose_write(api, turn, call, (&mut payload, &message), reply);
 }
 
-/// Proposes the client's bytes, unless the request has to be changed to spare the reserved keys.
+/// Proposes the client's bytes, unless the request must be rewritten to exclude the reserved keys.
 fn propose_write(
     api: &Arc<Api>,
     turn: &mut Turn,
@@ -142,7 +142,8 @@ fn propose_write(
 }
 
 thread_local! {
-    /// For the next transaction that is only checked here and then proposed as its bytes.
+    /// Reused allocations for write transactions, which are decoded only for validation and proposed as raw
+    /// bytes.
     static SPARE_TXN: RefCell<SpareTxn> = RefCell::default();
 }
 
@@ -198,13 +199,13 @@ pub(super) fn compact(
     access::propose(api, turn, call, (&payload, None), reply);
 }
 
-/// A range sent in chunks, all read at the revision of the first, at the pace of its reader.
+/// Streams a range in chunks from a single revision, at the client's pace.
 pub(super) struct RangeStream {
     shared: Arc<Sending>,
     request: Option<RangeRequest>,
 }
 
-/// What the task that sends and the callbacks of the stream share.
+/// Shared between the sending task and the stream's callbacks.
 struct Sending {
     api: Arc<Api>,
     call: Call,
@@ -273,7 +274,7 @@ impl RequestStream for RangeStream {
 
 impl Sending {
     fn lock(&self) -> MutexGuard<'_, Option<(i64, Pages)>> {
-        // A poisoned lock means that reading a page panicked; what is left of it is not used again.
+        // The lock is poisoned only if reading a page panicked, and the pages are not used after that.
         self.pages.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -292,19 +293,19 @@ impl Sending {
         }
     }
 
-    /// Sends as much as there is room for, in a task: reading a long list holds nobody up.
+    /// Uses a separate task so that a long range does not block the connection.
     fn send(self: &Arc<Self>) {
-        let sending = Arc::clone(self);
-        self.api.runtime.spawn(async move { sending.send_pages() });
+        let sender = Arc::clone(self);
+        self.api.runtime.spawn(async move { sender.send_pages() });
     }
 
     fn send_pages(&self) {
-        let mut held = self.lock();
-        while let Some((revision, pages)) = held.as_mut()
+        let mut guard = self.lock();
+        while let Some((revision, pages)) = guard.as_mut()
             && !self.replies.room().is_empty()
         {
             let Some(page) = pages.next() else {
-                *held = None;
+                *guard = None;
                 return self.replies.finish(Ok(()));
             };
             let page = match page {
@@ -328,7 +329,7 @@ impl Sending {
     }
 }
 
-/// The most that key and length of a field take before its bytes.
+/// Maximum size of a field's tag and length prefix.
 const RESPONSE_FRAME_BYTES_MAX: usize = 11;
 
 fn stream_status(error: StreamError) -> Status {

@@ -1,4 +1,4 @@
-//! Leases: granted and revoked through the log, kept alive by the leader's deadlines.
+//! The Lease service. Grants and revokes go through the log; keep-alives go to the leader's deadlines.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -56,7 +56,7 @@ pub(super) fn time_to_live(
         return time_to_live_there(api, call, request, reply);
     }
     let member = api.member.clone();
-    let answer = move |ttl: Result<lease::Output, RequestError>, keys: Vec<Bytes>| {
+    let respond = move |ttl: Result<lease::Output, RequestError>, keys: Vec<Bytes>| {
         let (ttl, granted) = match ttl {
             Ok(lease::Output::TimeToLive {
                 ttl_seconds,
@@ -76,8 +76,8 @@ pub(super) fn time_to_live(
         })
     };
     let member = api.member.clone();
-    let ask = |token, id| Input::TimeToLive { token, id };
-    let then = move |ttl| {
+    let make_input = |token, id| Input::TimeToLive { token, id };
+    let callback = move |ttl| {
         if !request.keys {
             return reply.run(move || answer(ttl, Vec::new()));
         }
@@ -89,11 +89,10 @@ pub(super) fn time_to_live(
             reply.run(move || answer(ttl, keys));
         });
     };
-    let waiter = LeaseWaiter::Other(Box::new(then));
-    api.member.ask_lease_for(turn, id, ask, waiter);
+    let waiter = LeaseWaiter::Other(Box::new(callback));
+    api.member.ask_lease_for(turn, id, make_input, waiter);
 }
 
-/// Only the leader knows: it is asked by this member, whoever it is by then.
 fn time_to_live_there(
     api: &Arc<Api>,
     call: Call,
@@ -102,12 +101,12 @@ fn time_to_live_there(
 ) {
     let member = api.member.clone();
     api.answer_by_task(reply, async move {
-        let mut found = leader::time_to_live(&member, request)
+        let mut response = leader::time_to_live(&member, request)
             .await
             .map_err(status)?;
-        access::authorize(&member, &call, |it| it.check_read_each(&found.keys)).map_err(status)?;
-        found.header = Some(member.header(member.view().current_revision()));
-        body(&found)
+        access::authorize(&member, &call, |it| it.check_read_each(&response.keys)).map_err(status)?;
+        response.header = Some(member.header(member.view().current_revision()));
+        body(&response)
     });
 }
 
@@ -134,7 +133,7 @@ pub(super) fn leases(api: &Arc<Api>, call: Call, message: Bytes, reply: ReplySin
     });
 }
 
-/// Requests of one keep-alive stream. They are asked as they come and answered in that order.
+/// Requests are pipelined, and responses are sent in request order.
 pub(super) struct KeepAliveStream {
     shared: Arc<Renewer>,
 }
@@ -157,9 +156,9 @@ struct Renewal {
 #[derive(Default)]
 struct State {
     waiting: VecDeque<(LeaseId, Credit)>,
-    /// Questions that are asked, in order, with the answers that came before those of earlier ones.
+    /// One slot per submitted request, in order. Holds results that arrived out of order.
     asked: VecDeque<Option<LeaseAnswer>>,
-    /// The number of the first of them.
+    /// Sequence number of the first slot.
     first: u64,
     /// The client will send no more.
     finished: bool,
@@ -168,7 +167,7 @@ struct State {
 }
 
 impl State {
-    /// The next question and its number. One at a time is passed on to another member that leads.
+    /// A follower forwards only one request at a time.
     fn next(&mut self, is_leader: bool) -> Option<Renewal> {
         if self.failed || !is_leader && !self.asked.is_empty() {
             return None;
@@ -179,20 +178,18 @@ impl State {
         Some(Renewal { id, credit, number })
     }
 
-    /// Keeps an answer until its turn has come.
-    fn keep(&mut self, number: u64, answer: LeaseAnswer) {
-        let place = (number - self.first) as usize;
-        if let Some(kept) = self.asked.get_mut(place) {
-            *kept = Some(answer);
+    fn keep(&mut self, number: u64, result: LeaseAnswer) {
+        let index = (number - self.first) as usize;
+        if let Some(slot) = self.asked.get_mut(index) {
+            *slot = Some(result);
         }
     }
 
-    /// The next answer whose turn has come.
     fn next_answer(&mut self) -> Option<LeaseAnswer> {
-        let answer = self.asked.front_mut()?.take()?;
+        let result = self.asked.front_mut()?.take()?;
         self.asked.pop_front();
         self.first += 1;
-        Some(answer)
+        Some(result)
     }
 }
 
@@ -216,7 +213,7 @@ impl Renewer {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks what waits.
+    /// Also finishes the stream once the client is done and all responses are sent.
     fn advance(self: &Arc<Self>, turn: &mut Turn) {
         let is_leader = self.api.member.is_leader();
         loop {
@@ -263,46 +260,45 @@ impl Renewer {
         if !self.api.member.is_leader() {
             return self.pass_on(id, credit, number);
         }
-        let ask = |token, id| Input::KeepAlive { token, id };
+        let make_input = |token, id| Input::KeepAlive { token, id };
         let waiter = LeaseWaiter::Stream {
             stream: Arc::clone(self) as Arc<dyn LeaseStream>,
             number,
             credit,
         };
-        self.api.member.ask_lease_for(turn, id, ask, waiter);
+        self.api.member.ask_lease_for(turn, id, make_input, waiter);
     }
 
-    /// Asks the member that leads.
     fn pass_on(self: &Arc<Self>, id: LeaseId, credit: Credit, number: u64) {
         let shared = Arc::clone(self);
         self.api.runtime.spawn(async move {
-            let answer = leader::keep_alive(&shared.api.member, id).await;
+            let result = leader::keep_alive(&shared.api.member, id).await;
             drop(credit);
-            let answer = answer.map(|ttl_seconds| lease::Output::KeptAlive {
+            let result = result.map(|ttl_seconds| lease::Output::KeptAlive {
                 token: lease::Token(0),
                 id,
                 ttl_seconds,
             });
-            shared.answer(number, answer);
+            shared.answer(number, result);
         });
     }
 
-    /// Sends an answer; false: the stream has ended with it.
-    fn send(&self, answer: LeaseAnswer) -> bool {
+    /// Returns false if an error ended the stream.
+    fn send(&self, response: LeaseAnswer) -> bool {
         let member = &self.api.member;
-        let failure = match answer {
+        let failure = match response {
             Ok(lease::Output::KeptAlive {
                 id, ttl_seconds, ..
             }) => {
                 if ttl_seconds > 0 {
                     member.metrics().lease_renewed.increment();
                 }
-                let answer = LeaseKeepAliveResponse {
+                let response = LeaseKeepAliveResponse {
                     header: Some(member.header(member.current_revision())),
                     id: id.0,
                     ttl: ttl_seconds,
                 };
-                self.replies.send(Body::answer_of(&answer));
+                self.replies.send(Body::answer_of(&response));
                 return true;
             }
             Ok(_) => RequestError::NotPrimary,
@@ -314,14 +310,14 @@ impl Renewer {
 }
 
 impl LeaseStream for Renewer {
-    fn answer(self: Arc<Self>, number: u64, answer: LeaseAnswer) {
+    fn answer(self: Arc<Self>, number: u64, result: LeaseAnswer) {
         let mut state = self.lock();
-        state.keep(number, answer);
-        // Sent under the lock, so that no later answer overtakes.
+        state.keep(number, result);
+        // Send under the lock to keep the responses in order.
         while !state.failed
-            && let Some(answer) = state.next_answer()
+            && let Some(result) = state.next_answer()
         {
-            state.failed = !self.send(answer);
+            state.failed = !self.send(result);
         }
         drop(state);
         // This runs on the core thread or in a task, outside of any connection's turn.
@@ -370,9 +366,9 @@ mod tests {
         state.keep(1, Err(RequestError::NotPrimary));
         assert_eq!(state.next_answer(), None);
         state.keep(0, Err(RequestError::Stopped));
-        let left: Vec<_> = std::iter::from_fn(|| state.next_answer()).collect();
+        let sent: Vec<_> = std::iter::from_fn(|| state.next_answer()).collect();
         assert_eq!(
-            left,
+            sent,
             [
                 Err(RequestError::Stopped),
                 Err(RequestError::NotPrimary),

@@ -1,4 +1,4 @@
-//! Care of one member.
+//! The Maintenance service.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -126,9 +126,9 @@ pub(super) fn hash_kv(api: &Arc<Api>, message: Bytes, reply: ReplySink) {
 pub(super) fn move_leader(api: &Arc<Api>, message: Bytes, reply: ReplySink) {
     let request: MoveLeaderRequest = decode_or_answer!(message, reply);
     let member = &api.member;
-    let roster = &member.read_view().cluster.roster;
-    let this = member.identity().member;
-    match cluster::move_leader(roster, this, member.leader(), MemberId(request.target_id)) {
+    let membership = &member.read_view().cluster.roster;
+    let local = member.identity().member;
+    match cluster::move_leader(membership, local, member.leader(), MemberId(request.target_id)) {
         Ok(true) => reply.send(body(&MoveLeaderResponse { header: None })),
         Ok(false) => {
             let member = member.clone();
@@ -171,7 +171,7 @@ pub(super) fn downgrade(api: &Arc<Api>, turn: &mut Turn, message: Bytes, reply: 
             .version
             .map(cluster::Version::short)
             .unwrap_or_default();
-        let answer = {
+        let respond = {
             let member = member.clone();
             move || {
                 let header = Some(member.header(member.view().current_revision()));
@@ -179,7 +179,7 @@ pub(super) fn downgrade(api: &Arc<Api>, turn: &mut Turn, message: Bytes, reply: 
             }
         };
         if action == DowngradeAction::Validate {
-            return reply.send(answer());
+            return reply.send(respond());
         }
         let set = DowngradeInfoSetRequest {
             enabled: action == DowngradeAction::Enable,
@@ -188,7 +188,7 @@ pub(super) fn downgrade(api: &Arc<Api>, turn: &mut Turn, message: Bytes, reply: 
         member.propose_inside(
             Payload::DowngradeInfoSet(set),
             move |outcome| match outcome {
-                Ok(_) => reply.send(answer()),
+                Ok(_) => reply.send(respond()),
                 Err(error) => reply.send(Err(to_status(error))),
             },
         );

@@ -2,7 +2,6 @@
 
 use kvorum_transport::{Method, MethodKind};
 
-/// What a call asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rpc {
     Range,
@@ -124,7 +123,7 @@ macro_rules! methods {
         pub const METHODS: &[Method] = &[$($(
             Method { path: concat!("/", $service, "/", $method), kind: MethodKind::$kind },
         )*)*];
-        /// What the method at the same place of [`METHODS`] asks for.
+        /// Indexed like [`METHODS`].
         pub(super) const RPCS: &[Rpc] = &[$($($rpc,)*)*];
     };
 }

@@ -1,7 +1,7 @@
 //! The gRPC services of etcd, version 3.
 //!
-//! A service decodes and checks a request, hands it to the [`Member`] and encodes what comes back. It decides nothing
-//! that the log decides, and it never waits: answers come through the sinks of the transport.
+//! A service decodes and validates a request, passes it to the [`Member`] and encodes the result. It makes no
+//! replicated decisions and never blocks: responses go through the transport's sinks.
 
 mod access;
 mod auth;
@@ -40,9 +40,9 @@ use methods::{Callers, RPCS, Rpc};
 pub struct Limits {
     /// Largest proposal in bytes (`--max-request-bytes`).
     pub request_bytes_max: usize,
-    /// Longest list of a transaction (`--max-txn-ops`).
+    /// Maximum number of operations in a transaction (`--max-txn-ops`).
     pub txn_ops_max: usize,
-    /// Election timeout, from which the shortest lease is reckoned.
+    /// Determines the minimum lease TTL.
     pub election_timeout: std::time::Duration,
 }
 
@@ -53,10 +53,10 @@ pub struct Api {
     health: health::Health,
     metrics: Arc<Metrics>,
     runtime: tokio::runtime::Handle,
-    /// One permit for each snapshot that may be sent beside others.
+    /// Limits the number of concurrent snapshot streams.
     snapshots: Arc<Semaphore>,
-    /// The counter of unary calls of the version of the API that was seen first: of nearly all calls. It is looked up
-    /// once, since the table of a family has a lock.
+    /// Caches the unary call counter for the first client API version seen, which covers nearly all calls. A
+    /// label lookup would take a lock.
     first_calls: OnceLock<(String, Arc<Counter>)>,
 }
 
@@ -94,7 +94,7 @@ impl RequestStream for IgnoresRequests {
 /// The handle through which the transport reaches the services.
 pub struct Services(pub Arc<Api>);
 
-/// What the metrics call a call with one request and one answer.
+/// The metric label for unary calls.
 const UNARY: &str = "unary";
 
 impl Service for Services {
@@ -233,7 +233,7 @@ impl Api {
         checked.map(drop).map_err(status)
     }
 
-    /// Checks that hold for every call, whatever it asks for.
+    /// Checks that apply to every call.
     fn admit(&self, call: &Call, kind: &'static str) -> Result<(), Status> {
         let version = match call.metadata.bytes("client-api-version") {
             None => "unknown",
@@ -261,8 +261,7 @@ impl Api {
         look_up().increment();
     }
 
-    /// Checks that a learner is asked for no more than it may answer: its status, a read of its own state, the state
-    /// as a file.
+    /// A learner serves only Status, Snapshot and serializable ranges.
     fn admit_to_learner(&self, rpc: Rpc, message: Option<&Bytes>) -> Result<(), Status> {
         if !self.member.is_learner() {
             return Ok(());
@@ -280,35 +279,36 @@ impl Api {
         ))
     }
 
-    /// Lets a task answer a call that has to wait. The task ends when its caller goes away.
+    /// Computes the response in a task, which is canceled if the caller goes away.
     fn answer_by_task(
         &self,
         reply: ReplySink,
-        answer: impl Future<Output = Result<Body, Status>> + Send + 'static,
+        response: impl Future<Output = Result<Body, Status>> + Send + 'static,
     ) {
         self.hand_over_by_task(reply, async move {
-            let body = answer.await?;
+            let body = response.await?;
             Ok(move || Ok(body))
         });
     }
 
-    /// Lets a task get something for a call that has to wait. `hand_over` makes the answer, once it is certain that
-    /// the caller still waits for it; for a caller that is gone it is dropped, with what it owns.
+    /// Like `respond_from_task`, but the task yields a closure that builds the response. The closure runs
+    /// only if the caller is still waiting. Otherwise it is dropped, which releases whatever it owns, such as
+    /// a lock.
     fn hand_over_by_task<H>(
         &self,
         reply: ReplySink,
-        hand_over: impl Future<Output = Result<H, Status>> + Send + 'static,
+        build_response: impl Future<Output = Result<H, Status>> + Send + 'static,
     ) where
         H: FnOnce() -> Result<Body, Status> + Send + 'static,
     {
-        let gone = reply.closed();
+        let canceled = reply.closed();
         self.runtime.spawn(async move {
-            // A caller that is gone comes first: what it asked for is then given up rather than kept.
+            // Check cancellation first, so that nothing stays acquired for a caller that is gone.
             tokio::select! {
                 biased;
-                () = gone => {}
-                got = hand_over => match got {
-                    Ok(hand_over) => reply.run(hand_over),
+                () = canceled => {}
+                result = build_response => match result {
+                    Ok(build_response) => reply.run(build_response),
                     Err(refused) => reply.send(Err(refused)),
                 },
             }
@@ -316,19 +316,18 @@ impl Api {
     }
 }
 
-/// Whether the caller wants an error rather than an answer from a member without a leader.
+/// Whether the caller wants the call to fail if the member has no leader.
 fn requires_leader(metadata: &Metadata) -> bool {
     metadata
         .bytes("hasleader")
         .is_some_and(|value| value == b"true")
 }
 
-/// Decodes a request as the gRPC library of official servers does, error text included.
+/// Decodes a request, with the same error message as gRPC-Go.
 fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
     M::decode(message).map_err(|error| malformed(&error))
 }
 
-/// What a request is refused with that does not decode.
 fn malformed(error: &prost::DecodeError) -> Status {
     Status::new(
         Code::Internal,
@@ -336,7 +335,7 @@ fn malformed(error: &prost::DecodeError) -> Status {
     )
 }
 
-/// Decodes the request or answers at once.
+/// Decodes the request, or replies with an error and returns.
 macro_rules! decode_or_answer {
     ($message:expr, $reply:expr) => {
         match $crate::v3::decode($message) {
@@ -347,7 +346,6 @@ macro_rules! decode_or_answer {
 }
 use decode_or_answer;
 
-/// The reply body of a protobuf message.
 fn body(message: &impl Message) -> Result<Body, Status> {
     Ok(Body::from_message(message))
 }

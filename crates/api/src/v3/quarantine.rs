@@ -1,4 +1,4 @@
-//! What a member still answers after its state has diverged from the majority.
+//! Restricts what a member serves after its state has diverged from the majority.
 
 use kvorum_runtime::Member;
 use kvorum_transport::{Call, Code, Status};

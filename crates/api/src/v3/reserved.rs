@@ -11,10 +11,10 @@ use kvorum_proto::etcdserverpb::{TxnRequest, WatchCreateRequest};
 use kvorum_runtime::Member;
 use kvorum_v2_store::layout::{IMPORT, INDEX, PREFIX};
 
-/// Whether the request had to be changed.
+/// Holds true if the request was modified.
 type Confined = Result<bool, RequestError>;
 
-/// Confines a key or range. For a read, call it after taking the view.
+/// Rejects a reserved key, or clips a range before them. For a read, call this after taking the view.
 pub(super) fn confine(member: &Member, key: &[u8], range_end: &mut Bytes) -> Confined {
     confine_if(key, range_end, || {
         member.settings().serves_v2
@@ -24,7 +24,7 @@ pub(super) fn confine(member: &Member, key: &[u8], range_end: &mut Bytes) -> Con
     })
 }
 
-/// Confines a watch. v2 data may appear while it runs, so this does not depend on whether there is any.
+/// Applies even if there is no v2 data yet, because some may appear while the watch runs.
 pub(super) fn confine_watch(request: &mut WatchCreateRequest) -> Confined {
     confine_if(&request.key, &mut request.range_end, || true)
 }

@@ -1,13 +1,12 @@
-//! The whole state of the member as etcd's database file, sent at the pace of its reader.
+//! Streams a snapshot to a client as etcd's database file, at the client's pace.
 //!
-//! The state is taken once, from the apply machine between two inputs; writes go on beside it. A thread
-//! walks it twice, to learn the length of the file and to make its bytes. It is a thread of its own, of
-//! low priority, because requests that share one with it would wait for its steps; what it made is
-//! written to the socket by the connection meanwhile. It never makes more than the stream has room for
-//! and then waits to be told of new room, so a reader that does not read costs the queue of a stream, some
-//! chunks and a page per level of a tree. It rests between its steps while somebody writes. What it pins of
-//! the state is let go when the file is sent, when the caller goes away, and when the caller takes too long:
-//! see [`STALL_MAX`] and [`TRANSFER_MAX`].
+//! The state is captured once, between two applies, and writes continue meanwhile. A dedicated low-priority
+//! thread walks it twice: first to compute the file's size, then to encode it. It sleeps between steps while
+//! clients are writing.
+//!
+//! The thread encodes only as much as the stream has capacity for, so a stalled client costs one stream
+//! queue, a few chunks and one page per tree level. The captured state is released when the file has been
+//! sent, the client disconnects, or [`STALL_MAX`] or [`TRANSFER_MAX`] expires.
 
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
@@ -31,58 +30,55 @@ use kvorum_runtime::{YieldToWrites, lower_priority};
 use kvorum_transport::completion;
 use kvorum_transport::{Body, Code, Credit, RequestStream, Status, StreamSink, Turn};
 
-/// Length of the pieces of the file, in bytes; the last one may be shorter.
+/// Payload size of each response except the last.
 ///
 /// Source: etcd v3.7.1, `server/etcdserver/api/v3rpc/maintenance.go` (`snapshotSendBufferSize`).
 const BLOB_BYTES: usize = 32 * 1024;
-/// Bytes that are made at once and given away as pieces, while somebody writes.
+/// Bytes encoded per step while clients are writing.
 const CHUNK_BYTES: usize = 4 * BLOB_BYTES;
-/// The same while nobody writes: the connection and its reader are woken once for each chunk.
+/// Bytes encoded per step otherwise. Each chunk wakes the connection and the client once.
 const LARGE_CHUNK_BYTES: usize = 2 * CHUNK_BYTES;
-/// Bytes from which on chunks are hashed, in one go: the thread that does it is woken so much more rarely. As many may
-/// wait for it.
+/// Chunks are hashed in batches to reduce thread wakeups. At most one batch is queued.
 const HASHED_TOGETHER_BYTES: usize = 4 * CHUNK_BYTES;
-/// Number of the field of a [`SnapshotResponse`] that holds the piece.
+/// The field number of `blob` in [`SnapshotResponse`].
 const BLOB_FIELD: u32 = 3;
-/// Tag and length of a field take at most so many bytes.
+/// Maximum size of a field's tag and length prefix.
 const FIELD_HEAD_BYTES: usize = 6;
-/// Pairs of which the lengths are looked at before it is asked whether anybody reads.
+/// Key-value pairs sized between two checks for a disconnected client.
 const SIZED_ITEMS_MAX: usize = 1024;
-/// How long a reader may take for half of what waits for it
+/// How long a client may take to drain half of its queue
 /// ([`STREAM_QUEUED_BYTES_MAX`](kvorum_transport::STREAM_QUEUED_BYTES_MAX)).
 const STALL_MAX: Duration = Duration::from_secs(60);
-/// How long a reader may take for the whole file. What was overwritten and compacted meanwhile stays
-/// in memory for it.
+/// Time limit for the whole transfer, which pins data that has since been overwritten and compacted.
 const TRANSFER_MAX: Duration = Duration::from_secs(60 * 60);
-/// Pause between two looks at a stream of which nothing is heard any more.
+/// Used once the stream has stopped sending notifications.
 const SILENCE: Duration = Duration::from_millis(10);
-/// Snapshots that are sent at the same time; a further one is refused.
+/// Further requests are rejected.
 pub(super) const AT_ONCE_MAX: usize = 16;
 
-/// One call.
 pub(super) struct SnapshotStream {
     api: Arc<Api>,
     replies: StreamSink,
     requested: bool,
-    /// Rung when the stream has room again, and when it is over. One ring waits until it is heard.
+    /// Signaled when the stream has capacity again or is closed. Buffers one signal.
     bell: SyncSender<()>,
     heard: Option<Receiver<()>>,
 }
 
 impl SnapshotStream {
     pub(super) fn new(api: &Arc<Api>, replies: StreamSink) -> Self {
-        let (bell, heard) = sync_channel(1);
+        let (wake_sender, wake_receiver) = sync_channel(1);
         Self {
             api: Arc::clone(api),
             replies,
             requested: false,
-            bell,
-            heard: Some(heard),
+            bell: wake_sender,
+            heard: Some(wake_receiver),
         }
     }
 
     fn ring(&self) {
-        // Full: it was rung and not heard yet.
+        // If the channel is full, a wakeup is already pending.
         let _ = self.bell.try_send(());
     }
 }
@@ -99,7 +95,7 @@ impl RequestStream for SnapshotStream {
         if !std::mem::take(&mut self.requested) {
             return;
         }
-        let Some(heard) = self.heard.take() else {
+        let Some(wake_receiver) = self.heard.take() else {
             return;
         };
         let Ok(permit) = Arc::clone(&self.api.snapshots).try_acquire_owned() else {
@@ -108,10 +104,11 @@ impl RequestStream for SnapshotStream {
         };
         let reader = Reader {
             replies: self.replies.clone(),
-            wait: move |longest: Duration| {
-                // The sender of room notifications is dropped with the stream, slightly before the sink reports it as closed.
-                if heard.recv_timeout(longest) == Err(RecvTimeoutError::Disconnected) {
-                    std::thread::sleep(longest.min(SILENCE));
+            wait: move |timeout: Duration| {
+                // The wakeup sender is dropped with the stream, slightly before the sink reports it as
+                // closed.
+                if wake_receiver.recv_timeout(timeout) == Err(RecvTimeoutError::Disconnected) {
+                    std::thread::sleep(timeout.min(SILENCE));
                 }
             },
             stall_max: STALL_MAX,
@@ -139,12 +136,10 @@ impl RequestStream for SnapshotStream {
     }
 }
 
-/// Why a file is not sent to its end.
 #[derive(Debug)]
 enum Halt {
-    /// Nobody reads any more.
     Gone,
-    /// The reader is told.
+    /// The status is sent to the client.
     Failed(Status),
 }
 
@@ -166,16 +161,16 @@ impl From<WriteError> for Halt {
 
 fn serve(api: &Api, mut reader: Reader<impl FnMut(Duration)>, permit: OwnedSemaphorePermit) {
     let started = Instant::now();
-    let (give, taken) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     api.member.inspect(move |core, _| {
-        // Whoever asked may be gone already.
-        let _ = give.send(Backend::new(core.apply()));
+        // The receiver may already be gone.
+        let _ = sender.send(Backend::new(core.apply()));
     });
-    let sent = match taken.recv() {
+    let sent = match receiver.recv() {
         Ok(backend) => send(&backend.written_for_cluster(), &mut reader),
         Err(_) => Err(Halt::Failed(status(RequestError::Stopped))),
     };
-    // Given back before the caller hears of the end, so that it may call again at once.
+    // Release before finishing the stream, so that the client can call again immediately.
     drop(permit);
     let took = started.elapsed();
     api.metrics.backend_snapshot.observe_duration(took);
@@ -185,7 +180,7 @@ fn serve(api: &Api, mut reader: Reader<impl FnMut(Duration)>, permit: OwnedSemap
             reader.replies.finish(Ok(()));
         }
         Err(Halt::Gone) => {
-            info!(took = %format_args!("{took:?}"), "the client went away before it had the whole snapshot");
+            info!(took = %format_args!("{took:?}"), "the client disconnected before receiving the whole snapshot");
         }
         Err(Halt::Failed(failure)) => {
             warn!(took = %format_args!("{took:?}"), error = failure.message(), "failed to send database snapshot to client");
@@ -194,7 +189,7 @@ fn serve(api: &Api, mut reader: Reader<impl FnMut(Duration)>, permit: OwnedSemap
     }
 }
 
-/// Sends the file and the hash of its bytes; returns its length in bytes.
+/// Returns the file's size in bytes.
 fn send(backend: &Backend, reader: &mut Reader<impl FnMut(Duration)>) -> Result<u64, Halt> {
     let layout = measure(backend, reader)?;
     let (total_bytes, version) = (layout.file_bytes(), backend.version());
@@ -237,7 +232,7 @@ fn send(backend: &Backend, reader: &mut Reader<impl FnMut(Duration)>) -> Result<
     Ok(total_bytes)
 }
 
-/// A [`SnapshotResponse`] with the blob behind all else, where it is sent from without being copied.
+/// Encodes a [`SnapshotResponse`] with the blob last, so that it is sent without copying.
 fn message(remaining_bytes: u64, version: &str, blob: Bytes) -> Body {
     let front = SnapshotResponse {
         header: None,
@@ -253,8 +248,7 @@ fn message(remaining_bytes: u64, version: &str, blob: Bytes) -> Body {
     Body::encode_before(front.encoded_len() + FIELD_HEAD_BYTES, write, blob.clone())
 }
 
-/// Memory of chunks that were sent. To use it again costs less than to ask the operating system for new one with each
-/// chunk, which comes page by page.
+/// Reusing buffers avoids the page faults of a fresh allocation per chunk.
 #[derive(Default)]
 struct Buffers(Mutex<Vec<Vec<u8>>>);
 
@@ -268,10 +262,10 @@ impl Buffers {
         self.lock().pop().unwrap_or_default()
     }
 
-    /// The bytes, whose memory comes back when they are sent and hashed.
+    /// The buffer returns to the pool once it has been sent and hashed.
     fn lend(self: &Arc<Self>, bytes: Vec<u8>) -> Bytes {
-        let home = Arc::clone(self);
-        Bytes::from_owner(Lent { bytes, home })
+        let pool = Arc::clone(self);
+        Bytes::from_owner(Lent { bytes, home: pool })
     }
 }
 
@@ -292,9 +286,9 @@ impl Drop for Lent {
     }
 }
 
-/// The hash of the file, made by a thread beside the one that makes the file: it takes as long as all else together.
+/// Hashes the file on a second thread, because hashing costs as much as everything else combined.
 struct Hashing {
-    /// Not given to the thread yet.
+    /// Not yet sent to the thread.
     chunks: Vec<Bytes>,
     give: SyncSender<Vec<Bytes>>,
     thread: JoinHandle<Digest>,
@@ -304,24 +298,24 @@ type Digest = [u8; 32];
 
 impl Hashing {
     fn start() -> Result<Self, Halt> {
-        let (give, given) = sync_channel::<Vec<Bytes>>(1);
+        let (sender, batches) = sync_channel::<Vec<Bytes>>(1);
         let thread = std::thread::Builder::new().name("snapshot-hash".to_owned());
         let thread = thread.spawn(move || {
             lower_priority();
             let mut hash = Sha256::new();
-            for chunks in given {
+            for chunks in batches {
                 chunks.iter().for_each(|chunk| hash.update(chunk));
             }
             hash.finalize().into()
         });
         Ok(Self {
             chunks: Vec::new(),
-            give,
+            give: sender,
             thread: thread.map_err(|error| Halt::Failed(no_thread(&error)))?,
         })
     }
 
-    /// Takes the next bytes of the file; waits while the thread is far behind.
+    /// Blocks while the thread is too far behind.
     fn update(&mut self, chunk: &Bytes) {
         self.chunks.push(chunk.clone());
         if self.chunks.iter().map(Bytes::len).sum::<usize>() >= HASHED_TOGETHER_BYTES {
@@ -330,7 +324,7 @@ impl Hashing {
     }
 
     fn give(&mut self) {
-        // A thread that is gone has panicked, which ends the process.
+        // Fails only if the thread panicked, which ends the process.
         let _ = self.give.send(std::mem::take(&mut self.chunks));
     }
 
@@ -340,7 +334,7 @@ impl Hashing {
         let lost = || {
             Status::new(
                 Code::Internal,
-                "etcdserver: the snapshot has no hash".to_owned(),
+                "etcdserver: failed to compute the snapshot hash".to_owned(),
             )
         };
         self.thread.join().map_err(|_| Halt::Failed(lost()))
@@ -348,7 +342,7 @@ impl Hashing {
 }
 
 fn no_thread(error: &io::Error) -> Status {
-    let text = format!("etcdserver: no thread for the snapshot: {error}");
+    let text = format!("etcdserver: cannot start a thread for the snapshot: {error}");
     Status::new(Code::Unavailable, text)
 }
 
@@ -363,21 +357,19 @@ fn measure(backend: &Backend, reader: &mut Reader<impl FnMut(Duration)>) -> Resu
     Ok(sizing.finish()?)
 }
 
-/// Who reads, and how slowly they may.
+/// The client's stream and its time limits.
 struct Reader<W> {
     replies: StreamSink,
-    /// Waits until there may be room, or as long as it is told. What was rung before is still heard.
+    /// Blocks until there may be capacity or the timeout expires. Earlier wakeups are not lost.
     wait: W,
     stall_max: Duration,
     end: Instant,
-    /// Those who write go first.
     throttle: YieldToWrites,
 }
 
 impl<W: FnMut(Duration)> Reader<W> {
-    /// Returns when the stream takes something.
     fn room(&mut self) -> Result<(), Halt> {
-        let patience = Instant::now() + self.stall_max;
+        let stall_deadline = Instant::now() + self.stall_max;
         loop {
             if self.replies.is_closed() {
                 return Err(Halt::Gone);
@@ -389,10 +381,10 @@ impl<W: FnMut(Duration)> Reader<W> {
             if !self.replies.room().is_empty() {
                 return Ok(());
             }
-            if now >= patience {
-                return Err(too_slow("what was sent", self.stall_max));
+            if now >= stall_deadline {
+                return Err(too_slow("the pending data", self.stall_max));
             }
-            (self.wait)(patience.min(self.end) - now);
+            (self.wait)(stall_deadline.min(self.end) - now);
         }
     }
 }
@@ -400,7 +392,7 @@ impl<W: FnMut(Duration)> Reader<W> {
 fn too_slow(what: &str, limit: Duration) -> Halt {
     let seconds = limit.as_secs();
     let text =
-        format!("etcdserver: snapshot given up: the client did not read {what} in {seconds} s");
+        format!("etcdserver: snapshot aborted: the client did not read {what} in {seconds} s");
     Halt::Failed(Status::new(Code::Unavailable, text))
 }
 
@@ -456,11 +448,10 @@ mod tests {
         Backend::new(&apply)
     }
 
-    /// Bytes of blobs that wait in the queue; takes them out.
     fn drain(output: &StreamOutput) -> usize {
         let mut bytes = 0;
         while let Some(Ok(message)) = output.take() {
-            let message = SnapshotResponse::decode(message).expect("our message");
+            let message = SnapshotResponse::decode(message).expect("valid response");
             bytes += message.blob.len();
         }
         bytes
@@ -476,7 +467,7 @@ mod tests {
             read += taken;
             waits += 1;
         });
-        let length = send(&backend(), &mut reader).expect("sent") as usize;
+        let length = send(&backend(), &mut reader).expect("send snapshot") as usize;
         drop(reader);
         read += drain(&output);
         assert!(length > VALUES * VALUE_BYTES);
@@ -489,10 +480,10 @@ mod tests {
         let (replies, output) = StreamSink::detached();
         let mut reader = reader(replies, Duration::ZERO, nobody_reads);
         let Err(Halt::Failed(failure)) = send(&backend(), &mut reader) else {
-            panic!("not given up");
+            panic!("snapshot was not aborted");
         };
         assert_eq!(failure.code(), Code::Unavailable);
-        let text = "etcdserver: snapshot given up: the client did not read what was sent in 0 s";
+        let text = "etcdserver: snapshot aborted: the client did not read the pending data in 0 s";
         assert_eq!(failure.message(), text);
         assert!(drain(&output) >= STREAM_QUEUED_BYTES_MAX - 2 * LARGE_CHUNK_BYTES);
     }
@@ -502,10 +493,10 @@ mod tests {
         let (replies, _output) = StreamSink::detached();
         let mut reader = reader(replies, STALL_MAX, nobody_reads);
         reader.end = Instant::now();
-        let halted = send(&backend(), &mut reader);
+        let result = send(&backend(), &mut reader);
         let too_slow =
-            matches!(&halted, Err(Halt::Failed(failure)) if failure.code() == Code::Unavailable);
-        assert!(too_slow, "{halted:?}");
+            matches!(&result, Err(Halt::Failed(failure)) if failure.code() == Code::Unavailable);
+        assert!(too_slow, "{result:?}");
     }
 
     #[test]
@@ -513,7 +504,7 @@ mod tests {
         let (replies, output) = StreamSink::detached();
         let mut reader = reader(replies, STALL_MAX, nobody_reads);
         output.close();
-        let halted = send(&backend(), &mut reader);
-        assert!(matches!(halted, Err(Halt::Gone)), "{halted:?}");
+        let result = send(&backend(), &mut reader);
+        assert!(matches!(result, Err(Halt::Gone)), "{result:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! The watch service: requests in, and the hub's messages out.
+//! The Watch service. Forwards requests to the watch thread, which sends the responses.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::{Api, access, decode, requires_leader, reserved};
 use kvorum_runtime::Target;
 use kvorum_transport::{Call, Credit, RequestStream, Status, StreamSink, Turn};
 
-/// One watch stream. A client that will send no more still reads: its watchers live on until the call ends.
+/// If the client half-closes the stream, its watchers keep running until the call ends.
 pub(super) struct WatchStream {
     api: Arc<Api>,
     call: Call,
@@ -60,7 +60,7 @@ impl RequestStream for WatchStream {
                 watch_id: request.watch_id,
             },
             Some(RequestUnion::ProgressRequest(_)) => Input::Progress { stream },
-            // A kind of request that a newer client may know is ignored, as official servers do.
+            // Like etcd, ignore request types added by newer clients.
             None => return,
         };
         self.api.member.watch().input(input, Some(credit));

@@ -32,14 +32,14 @@ fn missing_leader() -> Status {
 pub(in crate::v3) fn campaign(session: Session, message: Bytes, reply: ReplySink) {
     let request: CampaignRequest = decode_or_answer!(message, reply);
     Arc::clone(&session.api).hand_over_by_task(reply, async move {
-        let (place, key) = run(&session, request).await?;
+        let (entry, key) = run(&session, request).await?;
         Ok(move || {
             let response = body(&CampaignResponse {
-                // The moment when the candidate got in line, not that of its election.
-                header: Some(session.api.member.header(place.taken_at)),
+                // The revision at which the candidate joined the queue, not the one at which it won.
+                header: Some(session.api.member.header(entry.taken_at)),
                 leader: Some(key),
             });
-            place.keep();
+            entry.keep();
             response
         })
     });
@@ -49,23 +49,23 @@ async fn run(session: &Session, request: CampaignRequest) -> Result<(Place, Lead
     let lease = session
         .lease_or_new(request.lease, LEASE_TTL_SECONDS)
         .await?;
-    let place = Place::take(session, &request.name, lease, request.value.clone()).await?;
+    let entry = Place::take(session, &request.name, lease, request.value.clone()).await?;
     let key = LeaderKey {
         name: request.name,
-        key: place.key.clone(),
-        rev: place.revision,
+        key: entry.key.clone(),
+        rev: entry.revision,
         lease: lease.0,
     };
-    // A candidate that is in line already proclaims its new value.
-    if place
+    // A candidate that is already queued proclaims its new value.
+    if entry
         .found
         .as_ref()
         .is_some_and(|pair| pair.value != request.value)
     {
         write_value(session, &key, request.value).await?;
     }
-    place.wait_for_turn().await?;
-    Ok((place, key))
+    entry.wait_for_turn().await?;
+    Ok((entry, key))
 }
 
 /// Writes the leader's value if it still leads.
@@ -88,7 +88,7 @@ async fn write_value(
     }
 }
 
-/// Does something if the leader's key is still the one it campaigned with.
+/// Runs `request` only if the leader's key still has the create revision from its campaign.
 async fn guarded(
     session: &Session,
     leader: &LeaderKey,
@@ -116,7 +116,7 @@ pub(in crate::v3) fn proclaim(session: Session, message: Bytes, reply: ReplySink
         return reply.send(Err(missing_leader()));
     };
     Arc::clone(&session.api).answer_by_task(reply, async move {
-        // A handle without a lease gets one, as a candidate does.
+        // A leader key without a lease gets a new one, as in Campaign.
         leader.lease = session
             .lease_or_new(leader.lease, LEASE_TTL_SECONDS)
             .await?
@@ -157,7 +157,6 @@ pub(in crate::v3) fn leader(session: Session, message: Bytes, reply: ReplySink) 
     });
 }
 
-/// The pair of the present leader.
 async fn first(
     session: &Session,
     prefix: &Bytes,
@@ -171,7 +170,8 @@ async fn first(
     ))
 }
 
-/// Tells the present leader and each later one. A reader that is slow misses what came between, never the newest.
+/// Streams the current leader and each later one. A slow client may miss intermediate leaders, but never the
+/// latest.
 pub(in crate::v3) struct Observe {
     session: Session,
     replies: StreamSink,
@@ -198,9 +198,9 @@ impl RequestStream for Observe {
             Err(malformed) => return self.replies.finish(Err(malformed)),
         };
         let (session, replies) = (self.session.clone(), self.replies.clone());
-        let room = Arc::clone(&self.room);
+        let capacity_freed = Arc::clone(&self.room);
         self.task = Some(self.session.api.runtime.spawn(async move {
-            if let Err(error) = observe(&session, &prefix(&request.name), &replies, &room).await {
+            if let Err(error) = observe(&session, &prefix(&request.name), &replies, &capacity_freed).await {
                 replies.finish(Err(error));
             }
         }));
@@ -223,19 +223,19 @@ async fn observe(
     session: &Session,
     prefix: &Bytes,
     replies: &StreamSink,
-    room: &Notify,
+    capacity_freed: &Notify,
 ) -> Result<(), Status> {
-    let mut told = None;
+    let mut last_sent = None;
     loop {
-        // Looking only when there is room means that what is found can be told.
+        // Wait for capacity before reading, so that the result can be sent right away.
         while replies.room().is_empty() {
-            room.notified().await;
+            capacity_freed.notified().await;
         }
         let (header, pair) = first(session, prefix).await?;
         let from = header.revision + 1;
-        // The same leader with the same value is told once.
+        // Skip duplicates.
         if let Some(pair) = pair
-            && told.replace((pair.key.clone(), pair.mod_revision))
+            && last_sent.replace((pair.key.clone(), pair.mod_revision))
                 != Some((pair.key.clone(), pair.mod_revision))
         {
             replies.send(Body::from_message(&LeaderResponse {

@@ -15,7 +15,7 @@ use kvorum_transport::{Code, ReplySink, Status};
 pub(in crate::v3) fn lock(session: Session, message: Bytes, reply: ReplySink) {
     let request: LockRequest = decode_or_answer!(message, reply);
     Arc::clone(&session.api).hand_over_by_task(reply, async move {
-        let place = take(&session, request).await?;
+        let entry = take(&session, request).await?;
         Ok(move || {
             let response = body(&LockResponse {
                 header: Some(
@@ -24,9 +24,9 @@ pub(in crate::v3) fn lock(session: Session, message: Bytes, reply: ReplySink) {
                         .member
                         .header(session.api.member.view().current_revision()),
                 ),
-                key: place.key.clone(),
+                key: entry.key.clone(),
             });
-            place.keep();
+            entry.keep();
             response
         })
     });
@@ -36,12 +36,12 @@ async fn take(session: &Session, request: LockRequest) -> Result<Place, Status> 
     let lease = session
         .lease_or_new(request.lease, LEASE_TTL_SECONDS)
         .await?;
-    let place = Place::take(session, &request.name, lease, Bytes::new()).await?;
-    place.wait_for_turn().await?;
-    if !place.is_held().await? {
+    let entry = Place::take(session, &request.name, lease, Bytes::new()).await?;
+    entry.wait_for_turn().await?;
+    if !entry.is_held().await? {
         return Err(Status::new(Code::Unknown, "mutex: session is expired"));
     }
-    Ok(place)
+    Ok(entry)
 }
 
 pub(in crate::v3) fn unlock(session: Session, message: Bytes, reply: ReplySink) {

@@ -1,4 +1,4 @@
-//! The line of keys under a prefix: who came first owns what the prefix names.
+//! The queue of keys under a lock's or election's prefix. The oldest key is the owner.
 
 use bytes::Bytes;
 use kvorum_member::apply::RequestError;
@@ -18,37 +18,33 @@ use tokio::sync::oneshot;
 use super::session::{self, Session};
 use kvorum_transport::Status;
 
-/// Lifetime of a lease that the server grants when the caller brings none, in seconds. Nobody keeps it alive.
+/// TTL of the lease granted to a caller that supplies none. It is never renewed.
 /// Source: etcd v3.7.1 `client/v3/concurrency/session.go`, `defaultSessionTTL`.
 pub(super) const LEASE_TTL_SECONDS: i64 = 60;
 
-/// One place in the line.
+/// One caller's key in the queue.
 pub(super) struct Place {
     session: Session,
-    /// All keys of the line begin with it.
     pub(super) prefix: Bytes,
-    /// The key of this place.
     pub(super) key: Bytes,
-    /// The revision that created it.
+    /// The key's create revision.
     pub(super) revision: i64,
-    /// The revision of the store when the place was taken or found.
+    /// The store's revision when the key was created or found.
     pub(super) taken_at: i64,
-    /// What the key held when the place was there already.
+    /// Set if the key already existed.
     pub(super) found: Option<KeyValue>,
-    /// The place is given up when dropped.
     armed: bool,
 }
 
-/// The prefix of the line for a name.
 pub(super) fn prefix(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
 
 impl Place {
-    /// Gets in line, or finds the place that this lease has already.
+    /// Joins the queue, or finds this lease's existing entry.
     ///
-    /// The transaction goes on when the caller goes away before its outcome is known, and a new place is then given
-    /// up; a place that was there already may be the lock that the caller holds, and stays.
+    /// If the caller cancels, the transaction still completes and a newly created key is deleted. An existing
+    /// key is kept, because it may be a lock that the caller holds.
     pub(super) async fn take(
         session: &Session,
         name: &[u8],
@@ -56,15 +52,15 @@ impl Place {
         value: Bytes,
     ) -> Result<Self, Status> {
         let (sender, receiver) = oneshot::channel();
-        let taking = Self::take_to_the_end(session.clone(), prefix(name), lease, value);
+        let creation = Self::take_to_the_end(session.clone(), prefix(name), lease, value);
         session
             .api
             .runtime
-            .spawn(async move { drop(sender.send(taking.await)) });
+            .spawn(async move { drop(sender.send(creation.await)) });
         let stopped = || Err(session::refusal(RequestError::Stopped));
-        let mut place = receiver.await.unwrap_or_else(|_| stopped())?;
-        place.armed = true;
-        Ok(place)
+        let mut entry = receiver.await.unwrap_or_else(|_| stopped())?;
+        entry.armed = true;
+        Ok(entry)
     }
 
     async fn take_to_the_end(
@@ -96,31 +92,30 @@ impl Place {
                     .into(),
             })
             .await?;
-        let taken_at = response.header.unwrap_or_default().revision;
-        let mut place = Self {
+        let enqueued_at = response.header.unwrap_or_default().revision;
+        let mut entry = Self {
             session,
             prefix,
             key,
-            revision: taken_at,
-            taken_at,
+            revision: enqueued_at,
+            taken_at: enqueued_at,
             found: None,
             armed: response.succeeded,
         };
         if !response.succeeded {
-            let found = response
+            let existing = response
                 .responses
                 .into_iter()
                 .find_map(|op| match op.response {
                     Some(Response::ResponseRange(range)) => range.kvs.into_iter().next(),
                     _ => None,
                 });
-            place.revision = found.as_ref().map_or(0, |pair| pair.create_revision);
-            place.found = found;
+            entry.revision = existing.as_ref().map_or(0, |pair| pair.create_revision);
+            entry.found = existing;
         }
-        Ok(place)
+        Ok(entry)
     }
 
-    /// Waits until nobody who came earlier is left.
     pub(super) async fn wait_for_turn(&self) -> Result<(), Status> {
         loop {
             let earlier = session::by_creation(&self.prefix, SortOrder::Descend, self.revision - 1);
@@ -148,7 +143,7 @@ impl Place {
         }
     }
 
-    /// Whether the key is still the one that got this place.
+    /// False if the key was deleted, even if it has since been recreated.
     pub(super) async fn is_held(&self) -> Result<bool, Status> {
         let request = RangeRequest {
             key: self.key.clone(),
@@ -161,7 +156,6 @@ impl Place {
             .is_some_and(|pair| pair.create_revision == self.revision))
     }
 
-    /// Keeps the place when this is dropped.
     pub(super) fn keep(mut self) {
         self.armed = false;
     }
@@ -174,7 +168,8 @@ impl Drop for Place {
                 key: self.key.clone(),
                 ..DeleteRangeRequest::default()
             };
-            // As the server, because the caller may have lost the permission, and its key would block the queue.
+            // Delete as the server: the caller may have lost its permission, and its key would block the
+            // queue.
             let member = &self.session.api.member;
             drop(member.propose_as(Principal::SERVER, Payload::DeleteRange(delete)));
         }

@@ -21,9 +21,8 @@ use crate::v3::{Api, access, reserved, status};
 use kvorum_runtime::Target;
 use kvorum_transport::{Call, Code, Status};
 
-/// The status of a recipe whose own request was refused: the text of the refusal without its code. Official recipes
-/// ask through a client, and what it returns is no status any more. A member that stops is said with its code, so that
-/// callers try another one.
+/// Keeps the error's message but not its code, because etcd's recipes go through a client that strips the
+/// gRPC status. `Stopped` keeps its code so that callers retry on another member.
 /// Source: etcd v3.7.1 `client/v3/client.go`, `ContextError`; `api/v3rpc/rpctypes/error.go`, `EtcdError`.
 pub(super) fn refusal(error: RequestError) -> Status {
     match error {
@@ -65,7 +64,6 @@ impl Session {
         async move { proposed?.await.map_err(refusal) }
     }
 
-    /// Executes a transaction.
     pub(super) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
         let response = self.propose(Payload::Txn(request)).await?;
         let mut bytes = Vec::new();
@@ -110,7 +108,7 @@ impl Session {
     }
 }
 
-/// The condition that a key was created at this revision; 0: that it does not exist.
+/// Revision 0 means that the key must not exist.
 pub(super) fn created_at(key: &Bytes, revision: i64) -> Compare {
     Compare {
         result: CompareResult::Equal as i32,
@@ -121,8 +119,7 @@ pub(super) fn created_at(key: &Bytes, revision: i64) -> Compare {
     }
 }
 
-/// The pair with this prefix that was created first (or last), created at `max_create_revision` at the latest (0: at
-/// any).
+/// A `max_create_revision` of 0 means no limit.
 pub(super) fn by_creation(
     prefix: &Bytes,
     order: SortOrder,
@@ -151,7 +148,7 @@ pub(super) fn prefix_end(prefix: &[u8]) -> Bytes {
     Bytes::from_static(&[0])
 }
 
-/// A watch of one key from a revision on, closed when dropped.
+/// A server-side watch that is closed on drop.
 pub(super) struct Watch {
     api: Arc<Api>,
     stream: kvorum_mvcc::watch::StreamId,
