@@ -40,14 +40,14 @@ pub(crate) fn convert_if_asked(arguments: &[OsString]) -> Option<ExitCode> {
     })
 }
 
-fn convert(target: &str, data: &Path, log: &Path) -> anyhow::Result<()> {
+fn convert(target: &str, data: &Path, wal: &Path) -> anyhow::Result<()> {
     Line::info("converting the data directory for the downgrade")
         .text("target-version", target)
         .write();
-    let given = DataDirectory::open(data)?.give_back(log, target.parse()?)?;
+    let converted = DataDirectory::open(data)?.give_back(wal, target.parse()?)?;
     Line::info("wrote the data directory of an official etcd server")
-        .text("database", given.database.display())
-        .text("kept", given.kept.display())
+        .text("database", converted.database.display())
+        .text("kept", converted.kept.display())
         .write();
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The etcd server: the order in which a member starts, and its ports.
+//! The `etcd` server: startup sequence, ports and shutdown.
 
 mod downgrade;
 mod limits;

@@ -1,17 +1,16 @@
-//! Limits that the system sets the process: of open files, which is that of client connections, and of
-//! the size of a file.
+//! Process resource limits: open files, which bound client connections, and file size.
 
 use std::io;
 
 use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Files kept back for the member itself: log, state, peers.
+/// File descriptors reserved for the WAL, checkpoints and peers.
 ///
 /// Source: v3.7.1 `server/embed/etcd.go` (`reservedInternalFDNum`).
 pub(crate) const FILES_RESERVED: u64 = 150;
 
-/// The limit of open files is not above what the member itself needs.
+/// The open file limit leaves no descriptors for clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "file descriptor limit of etcd process is too low; please set higher (limit {limit}, \
@@ -22,8 +21,7 @@ pub(crate) struct TooFewFiles {
     pub limit: u64,
 }
 
-/// Raises the limit of open files to what the system allows, as a Go program does at its start.
-/// Returns the limit; `None` when there is none.
+/// Raises the soft limit to the hard limit, as Go programs do at startup. Returns `None` if unlimited.
 pub(crate) fn raise_open_files() -> Option<u64> {
     let limit = getrlimit(Resource::Nofile);
     if limit.current == limit.maximum {
@@ -39,7 +37,7 @@ pub(crate) fn raise_open_files() -> Option<u64> {
     }
 }
 
-/// Adds the limit to the text of an error that it caused.
+/// Mentions `RLIMIT_FSIZE` in an error message if that limit caused the error.
 #[must_use]
 pub(crate) fn explain(error: String) -> String {
     let too_large = io::Error::from_raw_os_error(Errno::FBIG.raw_os_error());
@@ -52,10 +50,10 @@ pub(crate) fn explain(error: String) -> String {
     }
 }
 
-/// The connections of clients that a limit of open files leaves room for; `None` for no limit.
+/// Derives the connection limit from the open file limit. `None` means unlimited.
 ///
 /// # Errors
-/// The limit leaves no room.
+/// No descriptors are left for clients.
 pub(crate) fn client_connections_max(open_files: Option<u64>) -> Result<Option<u64>, TooFewFiles> {
     let Some(limit) = open_files else {
         return Ok(None);

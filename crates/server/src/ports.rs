@@ -1,4 +1,4 @@
-//! Which socket offers what.
+//! Binds the listeners and attaches their services.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -25,23 +25,22 @@ use kvorum_transport::{
 };
 use kvorum_v2::V2Service;
 
-/// What a socket offers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Offer {
     /// gRPC and HTTP.
     Clients,
-    /// gRPC alone, because HTTP has ports of its own.
+    /// Only gRPC, because HTTP has separate ports.
     Grpc,
-    /// HTTP alone.
+    /// Only HTTP.
     Http,
     /// Health and metrics.
     Metrics,
-    /// What peers ask.
+    /// The peer protocol.
     Peers,
 }
 
 impl Offer {
-    /// The protocols for clients, in etcd's words; `None` for other ports.
+    /// The `traffic` field of etcd's log lines, or `None` for non-client ports.
     fn traffic(self) -> Option<&'static str> {
         match self {
             Self::Clients => Some("grpc+http"),
@@ -52,14 +51,14 @@ impl Offer {
     }
 }
 
-/// Sockets that are taken and not open yet. Connections wait in their backlogs.
+/// Bound but not yet accepting. Connections wait in the backlog.
 pub(crate) struct Bound {
     listeners: Vec<(Offer, Listener)>,
     /// Starts with the peer ports, and is shared with the client ports.
     dashboard: Option<Dashboard>,
 }
 
-/// Takes all sockets of the configuration. `peer_tls` is for peer URLs with https, `security` for all others.
+/// `peer_tls` applies to https peer URLs, and `security` to all others.
 pub(crate) fn bind(
     config: &Config,
     peer_tls: Option<&Arc<TlsServer>>,
@@ -70,18 +69,18 @@ pub(crate) fn bind(
     } else {
         Offer::Grpc
     };
-    let offers = [
+    let purposes = [
         (clients, &config.listen_client_urls),
         (Offer::Http, &config.listen_client_http_urls),
         (Offer::Metrics, &config.listen_metrics_urls),
         (Offer::Peers, &config.listen_peer_urls),
     ];
     let mut listeners = Vec::new();
-    for (offer, urls) in offers {
-        // The same address may stand in a list twice, as http and https for example.
-        let mut taken = BTreeSet::new();
-        for url in urls.iter().filter(|url| taken.insert(url.address())) {
-            let (side, tls) = match offer {
+    for (purpose, urls) in purposes {
+        // An address may be listed twice, for example as http and https.
+        let mut seen = BTreeSet::new();
+        for url in urls.iter().filter(|url| seen.insert(url.address())) {
+            let (side, tls) = match purpose {
                 Offer::Peers => (Side::Peer, peer_tls),
                 Offer::Clients | Offer::Grpc | Offer::Http => {
                     (Side::Client, security.clients.as_ref())
@@ -100,7 +99,7 @@ pub(crate) fn bind(
             };
             let listener =
                 Listener::bind(listener).map_err(|error| anyhow!(cannot_listen(url, &error)))?;
-            listeners.push((offer, listener));
+            listeners.push((purpose, listener));
         }
     }
     Ok(Bound {
@@ -117,7 +116,7 @@ fn address(url: &Url) -> Address {
     }
 }
 
-/// Why a port is not to be had, in the words of Go's network library: people and scripts look for them.
+/// Words the error like Go's `net` package, because operators and scripts search for those messages.
 fn cannot_listen(url: &Url, error: &io::Error) -> String {
     let network = if url.is_unix() { "unix" } else { "tcp" };
     let reason = match error.kind() {
@@ -129,18 +128,18 @@ fn cannot_listen(url: &Url, error: &io::Error) -> String {
     format!("listen {network} {}: {reason}", url.address())
 }
 
-/// Begins to accept peers, whose answers a member needs before it can serve clients.
+/// Runs first, because a member needs its peers before it can serve clients.
 pub(crate) fn open_to_peers(
     config: &Config,
     bound: &mut Bound,
     running: &Running,
     metrics: &Arc<Metrics>,
 ) -> Server {
-    let facts = Arc::new(MemberFacts(running.member.clone()));
+    let health = Arc::new(MemberFacts(running.member.clone()));
     let common = HttpPort::new(
         Paths::Peers,
         http_options(config),
-        facts,
+        health,
         Arc::clone(metrics),
     );
     let mut port: Arc<dyn HttpHandler> = Arc::new(running.peer_port(Arc::new(common)));
@@ -148,11 +147,11 @@ pub(crate) fn open_to_peers(
     if let Some(dashboard) = &bound.dashboard {
         port = dashboard.peer_port(port);
     }
-    let (ours, others): (Vec<_>, Vec<_>) = std::mem::take(&mut bound.listeners)
+    let (peer_listeners, others): (Vec<_>, Vec<_>) = std::mem::take(&mut bound.listeners)
         .into_iter()
-        .partition(|(offer, _)| *offer == Offer::Peers);
+        .partition(|(purpose, _)| *purpose == Offer::Peers);
     bound.listeners = others;
-    let listeners = ours.into_iter().map(|(_, mut listener)| {
+    let listeners = peer_listeners.into_iter().map(|(_, mut listener)| {
         listener.offer(None, Some(Arc::clone(&port)));
         listener
     });
@@ -163,7 +162,7 @@ pub(crate) fn open_to_peers(
     Server::start(listeners.collect(), settings)
 }
 
-/// Open ports for clients and probes.
+/// The client and metrics ports, once they accept connections.
 pub(crate) struct Open {
     server: Server,
     gate: Gate,
@@ -171,7 +170,6 @@ pub(crate) struct Open {
     client_ports: Vec<ClientPort>,
 }
 
-/// A port for clients.
 pub(crate) struct ClientPort {
     pub(crate) address: String,
     /// The protocols, in etcd's words.
@@ -181,7 +179,7 @@ pub(crate) struct ClientPort {
 }
 
 impl Open {
-    /// Begins to serve gRPC and the v2 API.
+    /// Starts serving gRPC and the v2 API.
     pub(crate) fn serve_clients(&self) {
         self.gate.open();
         if let Some(v2) = &self.v2 {
@@ -189,7 +187,6 @@ impl Open {
         }
     }
 
-    /// Where clients are served.
     pub(crate) fn client_ports(&self) -> &[ClientPort] {
         &self.client_ports
     }
@@ -199,8 +196,8 @@ impl Open {
     }
 }
 
-/// Begins to accept on all other sockets: pages for probes and metrics at once, gRPC and the JSON gateway from
-/// [`Open::serve_clients`] on.
+/// Starts accepting on all non-peer listeners. Health and metrics are served immediately; gRPC and the JSON
+/// gateway only after [`Open::serve_clients`].
 pub(crate) fn open(
     config: &Config,
     bound: Bound,
@@ -212,9 +209,9 @@ pub(crate) fn open(
 ) -> Open {
     let gate = Gate::default();
     let services: Arc<dyn Service> = services;
-    let pages = |paths| {
-        let facts = Arc::new(MemberFacts(member.clone()));
-        HttpPort::new(paths, http_options(config), facts, Arc::clone(&metrics))
+    let pages = |kind| {
+        let health = Arc::new(MemberFacts(member.clone()));
+        HttpPort::new(kind, http_options(config), health, Arc::clone(&metrics))
     };
     let http = |services| -> Arc<dyn HttpHandler> {
         let pages = pages(Paths::Client);
@@ -244,8 +241,8 @@ pub(crate) fn open(
     };
     let mut client_ports = Vec::new();
     let mut listeners = Vec::new();
-    for (offer, mut listener) in bound.listeners {
-        if let Some(traffic) = offer.traffic() {
+    for (purpose, mut listener) in bound.listeners {
+        if let Some(traffic) = purpose.traffic() {
             client_ports.push(ClientPort {
                 address: match listener.local_address() {
                     Address::Tcp(address) => address,
@@ -260,14 +257,14 @@ pub(crate) fn open(
             Some(tracer) => tracer.wrap(Arc::clone(&services), &listener.local_address()),
             None => Arc::clone(&services),
         };
-        let (service, mut handler) = match offer {
+        let (service, mut handler) = match purpose {
             Offer::Clients => (Some(grpc()), Some(http(grpc()))),
             Offer::Grpc => (Some(grpc()), None),
             Offer::Http => (None, Some(http(grpc()))),
             Offer::Metrics => (None, Some(Arc::new(pages(Paths::Metrics)) as _)),
             Offer::Peers => continue,
         };
-        if let (Some(dashboard), Offer::Clients | Offer::Http) = (&bound.dashboard, offer) {
+        if let (Some(dashboard), Offer::Clients | Offer::Http) = (&bound.dashboard, purpose) {
             dashboard.announce(&listener);
             handler = handler.map(|others| dashboard.client_port(others, grpc(), &gate));
         }
@@ -310,7 +307,7 @@ fn settings(config: &Config, metrics: Arc<Metrics>, connections_max: Option<u64>
     }
 }
 
-/// Logs that the ports are open, with the lines of etcd that tools wait for.
+/// Uses etcd's messages, which tools wait for.
 pub(crate) fn log_open(config: &Config, identity: Identity) {
     for url in &config.listen_peer_urls {
         info!(address = url.address(), "serving peer traffic");
@@ -331,7 +328,6 @@ pub(crate) fn log_open(config: &Config, identity: Identity) {
         .write();
 }
 
-/// Sets the metrics that say who this is and never change.
 pub(crate) fn announce(config: &Config, identity: Identity, metrics: &Metrics) {
     metrics.id.with(&[&identity.member.to_string()]).set(1.0);
     metrics.version.with(&[version::ETCD]).set(1.0);

@@ -1,4 +1,5 @@
-//! The life of the process: arguments and environment, the log, the member, the exit code.
+//! The process entry point: parses the configuration, sets up logging, runs the member and picks the exit
+//! code.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -11,14 +12,14 @@ use kvorum_logging::{self as log, Line};
 use kvorum_runtime::StopReason;
 use kvorum_runtime::huge_pages::SmallPages;
 
-/// Runs the server with these arguments and this environment until it ends.
+/// Runs the server until it stops.
 #[must_use]
 pub fn run(
     arguments: impl Iterator<Item = OsString>,
     variables: impl Iterator<Item = (OsString, OsString)>,
 ) -> ExitCode {
-    // Before anything else, since what has huge pages keeps them.
-    let small_pages = SmallPages::begin();
+    // Must come first, because memory already backed by huge pages keeps them.
+    let deferred_huge_pages = SmallPages::begin();
     log::take_over_panics();
     signals::survive_file_size_limit();
     let arguments: Vec<OsString> = arguments.collect();
@@ -45,13 +46,13 @@ pub fn run(
     for line in &parsed.notices {
         line.write();
     }
-    let (message, error) = match serve(&parsed.config, small_pages) {
-        // The process ends by the signal it got, as its parent expects.
+    let (message, error) = match serve(&parsed.config, deferred_huge_pages) {
+        // Re-raise the signal, as the parent process expects.
         Ok(End::Signal(signal)) => signal.end_process(),
         Ok(End::Downgrade(target)) => return downgrade::exec_conversion(&parsed.config, target),
         Ok(End::Stopped(StopReason::Asked | StopReason::Removed)) => return ExitCode::SUCCESS,
-        Ok(End::Stopped(StopReason::Broken(reason))) => ("the member cannot go on", reason),
-        // What official servers say of every start that fails.
+        Ok(End::Stopped(StopReason::Broken(reason))) => ("the member stopped after a fatal error", reason),
+        // etcd logs this message for every failed start.
         Err(error) => ("discovery failed", with_causes(&*error)),
     };
     let error = limits::explain(error);

@@ -16,7 +16,6 @@ use tracing::{info, warn};
 pub(crate) use clients::ClientSecurity;
 pub(crate) use peers::PeerSecurity;
 
-/// The options of one side's flags.
 fn given(tls: &Tls) -> TlsOptions {
     let path = |path: &OsString| (!path.is_empty()).then(|| PathBuf::from(path));
     let pair = |cert, key| {
@@ -66,7 +65,7 @@ fn self_signed(config: &Config, name: &str, urls: &[Url]) -> Result<PairFiles, T
     PairFiles::own(&folder, &hosts, config.self_signed_cert_validity)
 }
 
-/// Logs the TLS settings of one side, in the words of etcd.
+/// Uses etcd's message and fields.
 fn log_start(side: Side, config: &Config, tls: &Tls, options: &TlsOptions) {
     let cert = options.pair.as_ref().map(|pair| pair.cert.display());
     let key = options.pair.as_ref().map(|pair| pair.key.display());

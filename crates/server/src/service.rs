@@ -1,6 +1,6 @@
-//! The service manager: it is told when the member is ready.
+//! Notifies systemd when the member is ready.
 //!
-//! The server starts no programs, so the variable that names the socket may stay in the environment.
+//! The server spawns no child processes, so `NOTIFY_SOCKET` does not need to be unset.
 //!
 //! Source: v3.7.1 `server/etcdmain/main.go` (`notifySystemd`); sd_notify(3).
 
@@ -12,12 +12,12 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 use kvorum_logging::{Level, Line};
 
-/// Sends `READY=1` to the socket that `NOTIFY_SOCKET` names; without one nothing is sent.
+/// Sends `READY=1` to `NOTIFY_SOCKET`, if it is set.
 pub(crate) fn notify_ready() {
     Line::info("notifying init daemon").write();
     let socket = std::env::var_os("NOTIFY_SOCKET").unwrap_or_default();
     if socket.as_bytes().starts_with(b"vsock") {
-        // Meant for the init process of a virtual machine, which tells its host.
+        // A vsock address is meant for a VM's init process to notify its host.
         return Line::warn("init daemon not notified: NOTIFY_SOCKET is not a Unix socket")
             .text("socket", socket.display())
             .write();
@@ -30,7 +30,7 @@ pub(crate) fn notify_ready() {
     }
 }
 
-/// An `@` at the beginning stands for the zero byte of an abstract name, which has no file.
+/// A leading `@` denotes an abstract socket address.
 fn notify(socket: &OsStr, message: &[u8]) -> io::Result<()> {
     let address = match socket.as_bytes() {
         [] => return Ok(()),

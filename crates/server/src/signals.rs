@@ -1,9 +1,8 @@
-//! The signals of the process: SIGTERM and SIGINT, its orderly end, and SIGXFSZ.
+//! Handles SIGTERM and SIGINT (graceful shutdown) and SIGXFSZ.
 //!
-//! The first signal starts the shutdown, later ones are taken and forgotten. When the member has
-//! stopped, the process ends by the same signal with the system's own action, so that its parent
-//! sees the status of a signalled process (143 and 130 in a shell) and a service manager a clean
-//! stop. A process with the id 1 cannot be ended that way and exits with 0.
+//! The first signal starts the shutdown, and later ones are ignored. Once the member has stopped, the signal
+//! is re-raised with its default action, so a shell sees status 143 or 130 and systemd sees a clean stop. PID
+//! 1 cannot be killed that way and exits with 0.
 //!
 //! Source: v3.7.1 `pkg/osutil/interrupt_unix.go` (`HandleInterrupts`).
 
@@ -19,10 +18,10 @@ use kvorum_logging::Line;
 /// The kernel applies no default signal actions to this process id.
 const INIT_PROCESS: u32 = 1;
 
-/// Takes over the signal for a file that would grow beyond the limit (`LimitFSIZE=` of systemd). It kills
-/// a process without a word; taken over, it leaves the error to the call that wrote.
+/// By default, SIGXFSZ silently kills a process that exceeds its file size limit (systemd's `LimitFSIZE=`).
+/// With a handler, the write returns an error instead.
 pub(crate) fn survive_file_size_limit() {
-    // Without it the process ends as the system wants.
+    // On failure, the default action stays in place.
     let _ = signal_hook::flag::register(SIGXFSZ, Arc::new(AtomicBool::new(false)));
 }
 
@@ -36,7 +35,7 @@ pub(crate) enum StopSignal {
 }
 
 impl StopSignal {
-    /// The signal by the name Go prints.
+    /// The signal's name as Go prints it.
     #[must_use]
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -52,17 +51,15 @@ impl StopSignal {
         }
     }
 
-    /// Ends the process as the signal would have ended it.
     pub(crate) fn end_process(self) -> ! {
         if std::process::id() != INIT_PROCESS {
-            // It returns only when the system does not know the signal.
+            // Returns only if the signal is unknown.
             let _ = signal_hook::low_level::emulate_default_handler(self.number());
         }
         std::process::exit(0);
     }
 }
 
-/// The signals of the process, from the moment they are taken over.
 #[derive(Debug)]
 pub(crate) struct Signals {
     terminate: Signal,
@@ -70,10 +67,10 @@ pub(crate) struct Signals {
 }
 
 impl Signals {
-    /// Takes over both signals. To be called inside a tokio runtime.
+    /// Must be called inside a tokio runtime.
     ///
     /// # Errors
-    /// The system refuses the handlers.
+    /// A handler cannot be installed.
     pub(crate) fn take_over() -> io::Result<Self> {
         Ok(Self {
             terminate: signal(SignalKind::terminate())?,

@@ -1,4 +1,4 @@
-//! The life of a member: data directory, bootstrap, ports, readiness, shutdown.
+//! A member's lifecycle: data directory, bootstrap, ports, readiness and shutdown.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,27 +35,26 @@ use kvorum_runtime::{
 use kvorum_traces::Tracer;
 use kvorum_transport::Server;
 
-/// How the life of a member ended.
 pub(crate) enum End {
-    /// The process was told to stop.
+    /// A stop signal was received.
     Signal(StopSignal),
-    /// The process was told to stop while the cluster is being downgraded to this version.
+    /// A stop signal was received during a downgrade to this version.
     Downgrade(Version),
     /// The member stopped by itself.
     Stopped(StopReason),
 }
 
-/// Runs the member until it ends.
+/// Runs the member until it stops.
 ///
 /// # Errors
-/// The start failed.
-pub(crate) fn serve(config: &Config, small_pages: Option<SmallPages>) -> anyhow::Result<End> {
-    let ended = serve_until_end(config, small_pages);
+/// Startup failed.
+pub(crate) fn serve(config: &Config, deferred_huge_pages: Option<SmallPages>) -> anyhow::Result<End> {
+    let exit = serve_until_end(config, deferred_huge_pages);
     log::flush();
-    ended
+    exit
 }
 
-fn serve_until_end(config: &Config, small_pages: Option<SmallPages>) -> anyhow::Result<End> {
+fn serve_until_end(config: &Config, deferred_huge_pages: Option<SmallPages>) -> anyhow::Result<End> {
     let data = config.data_dir.as_ref();
     data_directory::identify(data)?;
     let mut directory = DataDirectory::open(data)?;
@@ -67,21 +66,21 @@ fn serve_until_end(config: &Config, small_pages: Option<SmallPages>) -> anyhow::
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()?;
-    runtime.spawn(freed::look_after_memory(small_pages));
+    runtime.spawn(freed::look_after_memory(deferred_huge_pages));
     let metrics = Arc::new(Metrics::new(config.metrics == "extensive"));
     let tracer = Tracer::start(&config.tracing, runtime.handle())
         .context("invalid --distributed-tracing-address")?;
-    // Ports are taken first: an address in use is told before anything is written.
+    // Bind first, so that an address conflict is reported before anything is written.
     let bound = runtime
         .block_on(async { ports::bind(config, security.server.as_ref(), &client_security) })?;
     let mut certificates = security.certificates;
     certificates.extend(client_security.certificates);
     runtime.spawn(expiry::monitor(certificates, Arc::clone(&metrics)));
     let disk = DiskWatch::open(&directory.member().join("state"), &config.wal_directory())?;
-    let surroundings = (runtime.handle(), security.dialer);
-    let running = start(config, &mut directory, &metrics, surroundings)?;
+    let networking = (runtime.handle(), security.dialer);
+    let running = start(config, &mut directory, &metrics, networking)?;
     runtime.spawn(disk_space::watch(running.member.clone(), disk));
-    let life = live(
+    let serving = live(
         config,
         running,
         bound,
@@ -90,14 +89,13 @@ fn serve_until_end(config: &Config, small_pages: Option<SmallPages>) -> anyhow::
         tracer.as_ref(),
         initialized,
     );
-    let ended = runtime.block_on(life);
+    let exit = runtime.block_on(serving);
     if let Some(tracer) = tracer {
         runtime.block_on(tracer.finish());
     }
-    ended
+    exit
 }
 
-/// From a data directory to a member whose threads run.
 fn start(
     config: &Config,
     directory: &mut DataDirectory,
@@ -106,15 +104,15 @@ fn start(
 ) -> anyhow::Result<Running> {
     let authenticator = Arc::new(Authenticator::open(config, Arc::clone(metrics))?);
     runtime.spawn(Arc::clone(&authenticator).watch_key_files());
-    let mut requests = None;
-    let booted = bootstrap::boot(config, directory, runtime, &dialer, |member| {
-        requests.insert(Requests::new(member)).first()
+    let mut request_ids = None;
+    let bootstrapped = bootstrap::boot(config, directory, runtime, &dialer, |member| {
+        request_ids.insert(Requests::new(member)).first()
     })?;
     directory.mark_format()?;
     let election_timeout = bootstrap::election_timeout(config);
-    let identity = booted.identity;
-    let requests = requests.unwrap_or_else(|| Requests::new(identity.member));
-    let start = Start {
+    let identity = bootstrapped.identity;
+    let request_ids = request_ids.unwrap_or_else(|| Requests::new(identity.member));
+    let options = Start {
         settings: Settings {
             tick: Duration::from_millis(config.heartbeat_interval_ms),
             request_timeout: bootstrap::request_timeout(config),
@@ -157,13 +155,12 @@ fn start(
         metrics: Arc::clone(metrics),
     };
     ports::announce(config, identity, metrics);
-    Ok(Running::start(booted, requests, start)?)
+    Ok(Running::start(bootstrapped, request_ids, options)?)
 }
 
-/// Pause before a member tries again to tell the cluster about itself.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(100);
 
-/// From running threads to the end.
+/// Opens the ports, publishes the member, and serves until a signal or a fatal error.
 async fn live(
     config: &Config,
     mut running: Running,
@@ -212,7 +209,7 @@ async fn live(
     let stopped = tokio::select! {
         published = joining => match published? {
             Ok(()) => None,
-            // It hears only that the member stops, and not why.
+            // The proposal only learns that the member stopped, so fetch the reason.
             Err(_) => Some(running.ended().await),
         },
         signal = signals.next() => {
@@ -246,7 +243,7 @@ async fn live(
     }
 }
 
-/// Stops accepting, lets calls in flight end for a bounded time, then stops the member.
+/// Stops accepting connections, gives in-flight calls a grace period, then stops the member.
 async fn end(
     signal: StopSignal,
     running: Running,
@@ -276,8 +273,8 @@ fn api_limits(config: &Config) -> Limits {
     }
 }
 
-/// Tells the cluster this member's name and client addresses, and settles its version. The member serves when this
-/// is applied: it has a leader, and all that was committed before is replayed.
+/// Publishes this member's name and client URLs through the log. Once that is applied, the member has a
+/// leader and has replayed all earlier entries, so it can serve.
 async fn publish(config: &Config, member: &Member) -> Result<(), StopReason> {
     let id = member.identity().member;
     let urls: Vec<String> = config
@@ -300,12 +297,12 @@ async fn publish(config: &Config, member: &Member) -> Result<(), StopReason> {
         "published local member to cluster through raft"
     );
     let cluster = member.read_view().cluster;
-    // Several members find out what they have in common; a lone one knows. Data of an older release
-    // may have come in.
-    let alone = cluster.roster.members().count() <= 1;
-    let stays = cluster.downgrade.target.is_some();
-    let is_old = |version| version < CLUSTER_VERSION && !stays;
-    if alone && cluster.version.is_none_or(is_old) {
+    // Larger clusters negotiate their version. A single member sets it directly, including after importing
+    // data from an older release.
+    let is_single_member = cluster.roster.members().count() <= 1;
+    let is_downgrading = cluster.downgrade.target.is_some();
+    let is_old = |version| version < CLUSTER_VERSION && !is_downgrading;
+    if is_single_member && cluster.version.is_none_or(is_old) {
         let version = ClusterVersionSetRequest {
             ver: CLUSTER_VERSION.to_string(),
         };
@@ -314,9 +311,9 @@ async fn publish(config: &Config, member: &Member) -> Result<(), StopReason> {
     Ok(())
 }
 
-/// Proposes what must be in the log before the member serves, until it is there. Whatever kept it out passes: there was no
-/// leader yet, or it was lost. Where nobody knows whether it is there (see [`kvorum_member::core::Output::AnswersLost`])
-/// the same again changes nothing.
+/// Retries until the proposal is applied. Failures are transient, such as a missing leader. The payload is
+/// idempotent, so it is also safe to retry when a snapshot hid the outcome
+/// ([`kvorum_member::core::Output::AnswersLost`]).
 /// Source: etcd v3.7.1 `server/etcdserver/server.go`, `publishV3`.
 async fn propose_until_applied(member: &Member, payload: &Payload) -> Result<(), StopReason> {
     use kvorum_member::apply::RequestError;

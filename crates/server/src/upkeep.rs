@@ -1,4 +1,4 @@
-//! The checks and maintenance that flags ask for, at start and in the background.
+//! Optional checks and maintenance, at startup and in the background.
 
 use kvorum_config::{Config, Gate};
 use kvorum_runtime::corruption::{self, Inconsistent};
@@ -26,7 +26,7 @@ pub(crate) fn spawn_monitors(config: &Config, member: &Member) {
     }
 }
 
-/// Does what has to happen before a member that was restarted on existing data serves clients.
+/// Runs before a member restarted on existing data serves clients.
 pub(crate) async fn after_restart(config: &Config, member: &Member) -> Result<(), Inconsistent> {
     let threshold_megabytes = config.bootstrap_defrag_threshold_megabytes;
     if threshold_megabytes > 0 {
@@ -52,6 +52,6 @@ async fn defragment(member: &Member, threshold_bytes: u64) {
     }
     let (sender, done) = oneshot::channel();
     member.defragment(move || _ = sender.send(()));
-    // A member that is stopping does not answer.
+    // The callback is dropped if the member is stopping.
     let _ = done.await;
 }

@@ -1,7 +1,7 @@
-//! What a burst of large values took goes back to the system when it is over. The test has the server's allocator and
-//! a process of its own, in which nobody else asks for memory.
+//! Checks that memory returns to the OS after a burst of large values. Runs in its own process with the
+//! server's allocator, so that nothing else allocates.
 
-#![allow(clippy::unwrap_used)] // What fails here fails the test.
+#![allow(clippy::unwrap_used)] // Test code.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,6 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const BLOCKS: usize = 256;
 const BLOCK_BYTES: usize = 1 << 20;
-/// What may stay.
 const KEPT_KB_MAX: u64 = 64 << 10;
 /// The allocator keeps memory for a second; a loaded machine may take longer.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -25,15 +24,15 @@ fn freed_memory_goes_back_although_nobody_asks_for_more() {
         drop(std::hint::black_box(blocks));
     };
     std::thread::spawn(burst).join().unwrap();
-    let begun = Instant::now();
+    let started = Instant::now();
     while anonymous_kb() > KEPT_KB_MAX {
-        assert!(begun.elapsed() < PATIENCE, "{} kB stay", anonymous_kb());
+        assert!(started.elapsed() < PATIENCE, "{} kB are still resident", anonymous_kb());
+        // The allocator only purges memory that has been free for a while.
         std::thread::sleep(Duration::from_millis(100));
         return_freed();
     }
 }
 
-/// Pages of this process that are no file's.
 fn anonymous_kb() -> u64 {
     let rollup = std::fs::read_to_string("/proc/self/smaps_rollup").unwrap();
     let line = rollup

@@ -1,4 +1,4 @@
-//! TLS of the peer side, from the flags: of the port, and of calls to other members.
+//! TLS for the peer port and for outgoing peer connections.
 //!
 //! Source: etcd v3.7.1 `server/embed/etcd.go` (`configurePeerListeners`), `server/embed/config.go` (`PeerSelfCert`,
 //! `PeerURLsMapAndToken`).
@@ -12,19 +12,18 @@ use kvorum_config::{Config, Scheme};
 use kvorum_runtime::peer::Dialer;
 use kvorum_transport::{CertificateFile, Side, TlsClient, TlsError, TlsOptions, TlsServer};
 
-/// What the peer side is secured with.
 pub(crate) struct PeerSecurity {
-    /// For peer URLs with https; none while there is no such URL.
+    /// `None` without an https peer URL.
     pub(crate) server: Option<Arc<TlsServer>>,
-    /// For calls to members whose URLs have https.
+    /// Uses TLS for peers with https URLs.
     pub(crate) dialer: Dialer,
     /// The files whose expiry is monitored.
     pub(crate) certificates: Vec<CertificateFile>,
 }
 
 impl PeerSecurity {
-    /// Reads the files that the flags name, and makes a certificate where that is asked for. `initialized`: the member has a
-    /// log, so what the flags say about the founding of the cluster does not count.
+    /// Reads the files named by the flags, or creates a certificate for `--peer-auto-tls`. If `initialized`,
+    /// the member has a WAL and the discovery flags are ignored.
     ///
     /// # Errors
     /// A file cannot be used.
@@ -40,7 +39,7 @@ impl PeerSecurity {
         };
         warn_of_plain_ports(config, &options);
         let options = TlsOptions {
-            // What was found by the records of a domain is trusted by the name of the domain.
+            // Peers discovered through SRV records are verified against the domain name.
             server_name: (!initialized && options.ca_file.is_none())
                 .then(|| config.discovery.srv.clone())
                 .filter(|domain| !domain.is_empty()),
@@ -65,7 +64,7 @@ impl PeerSecurity {
     }
 }
 
-/// TLS with a certificate of the member's own making. Nobody can verify it, so nobody does, whatever else was asked for.
+/// A self-signed certificate cannot be verified, so all verification flags are ignored.
 fn own(config: &Config) -> Result<TlsOptions, TlsError> {
     let tls = &config.peer_tls;
     let ignored = [

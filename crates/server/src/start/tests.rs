@@ -1,4 +1,4 @@
-//! A lone member on a disk, with its machines at hand.
+//! Tests against an in-process single-member cluster.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Sender, channel};
@@ -17,17 +17,16 @@ use prost::Message as _;
 use super::*;
 use tempfile::TempDir;
 
-/// A running member and what it needs.
 struct Lone {
     running: Running,
-    /// Before the folder, which it works on.
+    /// Declared before the directory so that it is dropped first.
     runtime: tokio::runtime::Runtime,
     _folder: TempDir,
 }
 
 impl Lone {
     fn start(flags: &[&str]) -> Self {
-        let folder = TempDir::new().expect("a temporary folder");
+        let folder = TempDir::new().expect("create temp directory");
         let mut arguments = vec![format!(
             "--data-dir={}",
             folder.path().join("data").display()
@@ -37,75 +36,75 @@ impl Lone {
             Ok(parsed) => parsed.config,
             Err(exit) => panic!("status {}", exit.report()),
         };
-        let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-        let mut directory = DataDirectory::open(config.data_dir.as_ref()).expect("a directory");
-        let security = PeerSecurity::prepare(&config, false).expect("no TLS");
-        let surroundings = (runtime.handle(), security.dialer);
+        let runtime = tokio::runtime::Runtime::new().expect("create runtime");
+        let mut directory = DataDirectory::open(config.data_dir.as_ref()).expect("open data directory");
+        let security = PeerSecurity::prepare(&config, false).expect("load peer TLS settings");
+        let networking = (runtime.handle(), security.dialer);
         let metrics = Arc::new(Metrics::new(false));
-        let running = start(&config, &mut directory, &metrics, surroundings);
+        let running = start(&config, &mut directory, &metrics, networking);
         Self {
-            running: running.expect("a new member"),
+            running: running.expect("start member"),
             runtime,
             _folder: folder,
         }
     }
 }
 
-/// Looks once in each turn of the machines at the number of leases, and tells it with how many were granted until then, as
-/// long as somebody listens.
+/// Sends (leases granted so far, live leases) once per core iteration, until the receiver is dropped.
 fn count_leases(member: Member, granted: Arc<AtomicUsize>, counts: Sender<(usize, usize)>) {
     member.clone().inspect(move |core, _| {
-        let seen = (granted.load(Ordering::Relaxed), core.apply().grants().len());
-        if counts.send(seen).is_ok() {
-            // What is asked here is taken in by this turn, what is asked when that is answered by the next one.
-            let again = member.clone();
-            let ask = |token, id| Input::TimeToLive { token, id };
-            member.ask_lease(LeaseId(1), ask, move |_| {
-                count_leases(again, granted, counts);
+        let sample = (granted.load(Ordering::Relaxed), core.apply().grants().len());
+        if counts.send(sample).is_ok() {
+            // A command sent from here would join this iteration. One sent from a response callback joins the
+            // next.
+            let next_member = member.clone();
+            let make_input = |token, id| Input::TimeToLive { token, id };
+            member.ask_lease(LeaseId(1), make_input, move |_| {
+                count_leases(next_member, granted, counts);
             });
         }
     });
 }
 
-/// Whatever else is asked waits for a turn to end.
+/// Other requests wait for the current iteration, so it must stay short.
 #[test]
 fn leases_that_end_together_are_revoked_over_many_turns() {
     const LEASES: usize = 16 * REVOKES_IN_FLIGHT_MAX;
-    let lone = Lone::start(&["--heartbeat-interval=10", "--election-timeout=50"]);
-    let member = &lone.running.member;
-    let (give, counts) = channel();
+    let fixture = Lone::start(&["--heartbeat-interval=10", "--election-timeout=50"]);
+    let member = &fixture.running.member;
+    let (sender, counts) = channel();
     let granted = Arc::<AtomicUsize>::default();
-    count_leases(member.clone(), Arc::clone(&granted), give);
+    count_leases(member.clone(), Arc::clone(&granted), sender);
     for id in 1..=LEASES as i64 {
         let grant = LeaseGrantRequest { id, ttl: 1 };
         let granted = Arc::clone(&granted);
         member.propose_inside(Payload::LeaseGrant(grant), move |outcome| {
-            outcome.expect("a lease");
+            outcome.expect("grant lease");
             granted.fetch_add(1, Ordering::Relaxed);
         });
     }
-    let (mut before, mut most) = (0usize, 0);
-    let all_ended = counts.iter().any(|(granted, count)| {
-        most = most.max(before.saturating_sub(count));
+    let (mut before, mut largest_batch) = (0usize, 0);
+    let all_revoked = counts.iter().any(|(granted, count)| {
+        largest_batch = largest_batch.max(before.saturating_sub(count));
         before = count;
         (granted, count) == (LEASES, 0)
     });
-    assert!(all_ended, "{before} leases are left");
-    // A group that is written in the turn, and one that was written meanwhile.
-    assert!(most <= 2 * REVOKES_IN_FLIGHT_MAX, "{most} at once");
-    lone.running.stop();
+    assert!(all_revoked, "{before} leases are left");
+    // One group written inline, plus one that the WAL thread finished meanwhile.
+    assert!(largest_batch <= 2 * REVOKES_IN_FLIGHT_MAX, "{largest_batch} leases revoked in one iteration");
+    fixture.running.stop();
 }
 
 /// Calls services as a gateway would, without a connection.
 #[test]
 fn services_are_called_from_inside_the_process() {
-    let lone = Lone::start(&[]);
+    let fixture = Lone::start(&[]);
     let limits = Limits {
         request_bytes_max: 1 << 20,
         txn_ops_max: 128,
         election_timeout: Duration::from_secs(1),
     };
-    let (member, runtime) = (lone.running.member.clone(), lone.runtime.handle().clone());
+    let (member, runtime) = (fixture.running.member.clone(), fixture.runtime.handle().clone());
     let metrics = Arc::new(Metrics::new(false));
     let api = Api::new(member, limits, Arc::clone(&metrics), runtime);
     let caller = Caller::new(Arc::new(Services(api)), &metrics);
@@ -117,7 +116,7 @@ fn services_are_called_from_inside_the_process() {
             certificate_name: None,
         }),
     };
-    lone.runtime.block_on(async {
+    fixture.runtime.block_on(async {
         let create = WatchCreateRequest {
             key: "a".into(),
             ..WatchCreateRequest::default()
@@ -127,10 +126,10 @@ fn services_are_called_from_inside_the_process() {
         };
         let mut watch = caller
             .open("/etcdserverpb.Watch/Watch", context())
-            .expect("a method");
+            .expect("open watch stream");
         watch.send(create.encode_to_vec().into());
         let mut next = async || match watch.next().await {
-            StreamEvent::Reply(reply) => WatchResponse::decode(reply).expect("our message"),
+            StreamEvent::Reply(reply) => WatchResponse::decode(reply).expect("valid response"),
             other => panic!("{other:?}"),
         };
         assert!(next().await.created);
@@ -144,9 +143,9 @@ fn services_are_called_from_inside_the_process() {
             context(),
             put.encode_to_vec().into(),
         );
-        put.await.expect("a put");
+        put.await.expect("put should succeed");
         let event = next().await.events.remove(0);
-        assert_eq!(event.kv.expect("a put has a key").value, "1");
+        assert_eq!(event.kv.expect("put event should have a key").value, "1");
         let range = RangeRequest {
             key: "a".into(),
             ..RangeRequest::default()
@@ -156,8 +155,8 @@ fn services_are_called_from_inside_the_process() {
             context(),
             range.encode_to_vec().into(),
         );
-        let found = RangeResponse::decode(range.await.expect("a range")).expect("our message");
-        assert_eq!(found.kvs[0].value, "1");
+        let response = RangeResponse::decode(range.await.expect("range should succeed")).expect("valid response");
+        assert_eq!(response.kvs[0].value, "1");
     });
-    lone.running.stop();
+    fixture.running.stop();
 }

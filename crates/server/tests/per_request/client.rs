@@ -1,5 +1,5 @@
-//! A client that allocates nothing while it is counted: requests are encoded before, and only the numbers of their
-//! streams change from batch to batch.
+//! An HTTP/2 client that does not allocate during measurement. Requests are encoded in advance, and only
+//! their stream ids change between batches.
 
 use std::io::{Read, Result, Write};
 use std::os::unix::net::UnixStream;
@@ -9,11 +9,11 @@ use std::time::Duration;
 use super::BATCH;
 use super::load::Load;
 
-/// What the test's thread is called; it is the client.
+/// The client thread's name: the test's name, truncated to 15 bytes by the kernel.
 pub(crate) const THREAD: &str = "requests_take_f";
 
 const FRAME_HEADER_BYTES: usize = 9;
-/// No frame may have more until the other side says so.
+/// HTTP/2's default maximum frame size.
 const PAYLOAD_BYTES_MAX: usize = 16 << 10;
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -28,13 +28,12 @@ const WINDOW: u32 = i32::MAX as u32;
 const INITIAL_WINDOW: u32 = 65_535;
 /// Flag and length before a gRPC message.
 const PREFIX_BYTES: usize = 5;
-/// The server may hang, the test may not.
+/// Fails the test if the server hangs.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Requests as they are written.
 pub(crate) struct Batch {
     bytes: Vec<u8>,
-    /// Where frame headers have the number of a stream, and which of the batch's it is.
+    /// Offset of each frame's stream id, and the index of its request.
     streams: Vec<(usize, u32)>,
     streams_taken: u32,
     requests: usize,
@@ -48,7 +47,7 @@ pub(crate) struct Client {
     /// Messages whose prefix was read, and streams that ended.
     messages: usize,
     ended: usize,
-    /// What is missing of the message or prefix that was begun.
+    /// Unread bytes of the current message.
     message_left: usize,
     prefix: Vec<u8>,
 }
@@ -77,7 +76,6 @@ impl Client {
         })
     }
 
-    /// Makes what the loads need.
     pub(crate) fn prepare(&mut self) {
         for load in [Load::grant(), Load::put()] {
             let mut batch = self.encode(&load, BATCH);
@@ -85,7 +83,7 @@ impl Client {
         }
     }
 
-    /// So many requests of a load. The stream of a load that has one is opened here.
+    /// For a streaming workload, this also opens the stream.
     pub(crate) fn encode(&mut self, load: &Load, requests: usize) -> Batch {
         let head = head(load.path);
         let mut batch = Batch {
@@ -117,20 +115,19 @@ impl Client {
             add(HEADERS, END_HEADERS, &head);
             let mut rest = &data[..];
             while rest.len() > PAYLOAD_BYTES_MAX {
-                let (payload, behind) = rest.split_at(PAYLOAD_BYTES_MAX);
+                let (payload, tail) = rest.split_at(PAYLOAD_BYTES_MAX);
                 add(DATA, 0, payload);
-                rest = behind;
+                rest = tail;
             }
             add(DATA, END_STREAM, rest);
         }
         batch
     }
 
-    /// Writes a batch and reads all its answers.
     pub(crate) fn exchange(&mut self, batch: &mut Batch) {
-        for (place, number) in &batch.streams {
+        for (offset, number) in &batch.streams {
             let stream = self.next_stream + 2 * number;
-            batch.bytes[*place..*place + 4].copy_from_slice(&stream.to_be_bytes());
+            batch.bytes[*offset..*offset + 4].copy_from_slice(&stream.to_be_bytes());
         }
         self.next_stream += 2 * batch.streams_taken;
         (self.messages, self.ended) = (0, 0);
@@ -142,10 +139,10 @@ impl Client {
             self.take_frames();
             assert!(
                 self.ended <= self.messages,
-                "a call ended without an answer"
+                "a call ended without a response"
             );
         }
-        assert_eq!(self.messages, batch.requests, "one answer for each request");
+        assert_eq!(self.messages, batch.requests, "expected one response per request");
     }
 
     fn take_frames(&mut self) {
@@ -153,23 +150,22 @@ impl Client {
         while let Some(header) = self.buffer[at..self.held].first_chunk::<FRAME_HEADER_BYTES>() {
             let [a, b, c, kind, flags, ..] = *header;
             let length = u32::from_be_bytes([0, a, b, c]) as usize;
-            let begun = at + FRAME_HEADER_BYTES;
-            if self.held < begun + length {
+            let payload_start = at + FRAME_HEADER_BYTES;
+            if self.held < payload_start + length {
                 break;
             }
-            assert_ne!(kind, GOAWAY, "the server gives the connection up");
+            assert_ne!(kind, GOAWAY, "the server sent GOAWAY");
             if kind == DATA {
-                self.take_data(begun, begun + length);
+                self.take_data(payload_start, payload_start + length);
             }
             let may_end = kind == DATA || kind == HEADERS;
             self.ended += usize::from(may_end && flags & END_STREAM != 0);
-            at = begun + length;
+            at = payload_start + length;
         }
         self.buffer.copy_within(at..self.held, 0);
         self.held -= at;
     }
 
-    /// Counts the messages in some data.
     fn take_data(&mut self, mut at: usize, end: usize) {
         while at < end {
             let passed = self.message_left.min(end - at);
@@ -190,7 +186,7 @@ impl Client {
     }
 }
 
-/// The header block of a call, each field spelled out.
+/// Uses only HPACK literals.
 fn head(path: &str) -> Vec<u8> {
     let mut block = Vec::new();
     for (name, value) in [
@@ -203,7 +199,7 @@ fn head(path: &str) -> Vec<u8> {
     ] {
         block.push(0);
         for text in [name, value] {
-            // Shorter than what fits one byte of length.
+            // Short enough for a one-byte length.
             block.push(text.len() as u8);
             block.extend_from_slice(text.as_bytes());
         }

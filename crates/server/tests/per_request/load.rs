@@ -29,7 +29,7 @@ impl Load {
         })
     }
 
-    /// A put of many frames, which is still one write of the log.
+    /// Spans several frames, but is still a single WAL write.
     pub(crate) fn large_put() -> Self {
         Self::unary("large put", "/etcdserverpb.KV/Put", |number| {
             PutRequest {
@@ -50,7 +50,7 @@ impl Load {
         })
     }
 
-    /// If the key is there, put it.
+    /// Puts the key if it exists.
     pub(crate) fn txn() -> Self {
         Self::unary("txn", "/etcdserverpb.KV/Txn", |number| {
             let exists = Compare {
@@ -80,7 +80,7 @@ impl Load {
         }
     }
 
-    /// Grants the lease; once.
+    /// Setup only: grants the leases.
     pub(crate) fn grant() -> Self {
         Self::unary("grant", "/etcdserverpb.Lease/LeaseGrant", |number| {
             LeaseGrantRequest {

@@ -1,13 +1,12 @@
-//! What one request costs the server in allocations and wake-ups, counted and not timed, so that a loaded machine
-//! counts the same.
+//! Counts the server's allocations and wakeups per request. Nothing is timed, so machine load does not
+//! matter.
 //!
-//! A whole server runs in this process on unix sockets. The client is a thread that writes batches of requests encoded
-//! before and reads the answers into a buffer it has: while it is counted it allocates nothing, so every allocation is
-//! the server's. Requests come in batches on one connection, as from a client with many in flight. The bounds are what
-//! the path takes today with some room; a task, a channel or a copy per request more does not fit in it. The disk is
-//! not asked to make anything durable: how long it takes would decide who writes, and who wakes whom.
+//! A full server runs in this process on Unix sockets. The client sends pre-encoded batches on one connection
+//! and reads into a preallocated buffer, so every counted allocation is the server's. The budgets leave a
+//! little headroom, but not enough for an extra task, channel or copy per request. Fsync is disabled, because
+//! disk latency would affect which thread writes and which is woken.
 
-#![allow(clippy::unwrap_used)] // What fails here fails the test.
+#![allow(clippy::unwrap_used)] // Test code.
 
 mod client;
 mod load;
@@ -24,14 +23,12 @@ use load::Load;
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-/// Requests that one write holds.
+/// Requests per socket write.
 const BATCH: usize = 64;
-/// Batches that are not counted: tables grow, threads start.
+/// Lets tables grow and threads start before measuring.
 const WARM_UP: usize = 50;
-/// Batches that are counted.
 const COUNTED: usize = 150;
 
-/// What the server may take per request.
 struct Bound {
     allocations: f64,
     wake_ups: f64,
@@ -52,7 +49,7 @@ fn requests_take_few_allocations_and_no_wake_up_each() {
     let mut client = server.connect();
     client.prepare();
     let mut report = Vec::new();
-    for (load, bound) in [
+    for (load, budget) in [
         (Load::put(), Bound::new(0.6, 0.2)),
         (Load::txn(), Bound::new(0.5, 0.2)),
         (Load::range(), Bound::new(0.06, 0.1)),
@@ -75,24 +72,24 @@ fn requests_take_few_allocations_and_no_wake_up_each() {
             load.name
         ));
         assert!(
-            allocations <= bound.allocations && woken <= bound.wake_ups,
-            "{} takes more per request than it may: {report:#?}",
+            allocations <= budget.allocations && woken <= budget.wake_ups,
+            "{} exceeds its per-request budget: {report:#?}",
             load.name
         );
     }
     for (load, all_max) in [(Load::put(), 2.0), (Load::large_put(), 3.0)] {
         let (core, all) = lone_put(&mut client, &load, all_max);
         report.push(format!(
-            "lone {}: {all:.3} wake-ups, {core:.3} of the core thread",
+            "sequential {}: {all:.3} wake-ups, {core:.3} of the core thread",
             load.name
         ));
     }
     eprintln!("per request: {report:#?}");
 }
 
-/// Puts, one after the other, and returns how often each woke the core thread and any thread. Its connection is to take
-/// the core thread's place, and an answer that it gives itself must not wake it again: the runtime would wake a second
-/// worker for that. Changes of threads are most of what a lone put waits for beside the disk.
+/// Returns the wakeups per put of the core thread and of all threads. The connection should drive the state
+/// machines itself, and its own response must not wake it, which would make the runtime wake a second worker.
+/// Apart from the disk, thread switches dominate a single put's latency.
 fn lone_put(client: &mut Client, load: &Load, all_max: f64) -> (f64, f64) {
     const PUTS: usize = 500;
     const CORE_MAX: f64 = 0.5;
@@ -107,11 +104,11 @@ fn lone_put(client: &mut Client, load: &Load, all_max: f64) -> (f64, f64) {
         per_put(wake_ups_of(is_core) - core),
         per_put(wake_ups() - all),
     );
-    // With one processor there is one worker, which must not stand still behind a disk.
-    let shares = std::thread::available_parallelism().is_ok_and(|count| count.get() > 1);
+    // A single CPU means a single worker, which must not block on the disk.
+    let runs_inline = std::thread::available_parallelism().is_ok_and(|count| count.get() > 1);
     assert!(
-        !shares || woken.0 <= CORE_MAX && woken.1 <= all_max,
-        "a lone {} wakes the core thread and all threads {woken:?} times",
+        !runs_inline || woken.0 <= CORE_MAX && woken.1 <= all_max,
+        "a sequential {} wakes the core thread and all threads {woken:?} times",
         load.name
     );
     woken
@@ -121,12 +118,12 @@ fn is_core(thread: &str) -> bool {
     thread == "core"
 }
 
-/// How often threads of this process, but for the client's, went to sleep and so had to be woken.
+/// Voluntary context switches of all threads except the client's.
 fn wake_ups() -> usize {
     wake_ups_of(|thread| thread != client::THREAD)
 }
 
-/// The same of some threads, by their names.
+/// `is_counted` selects threads by name.
 fn wake_ups_of(is_counted: impl Fn(&str) -> bool) -> usize {
     let mut sum = 0;
     for task in std::fs::read_dir("/proc/self/task").unwrap().flatten() {
@@ -143,7 +140,7 @@ fn wake_ups_of(is_counted: impl Fn(&str) -> bool) -> usize {
     sum
 }
 
-/// A server in this process. It ends with it.
+/// Runs until the process exits.
 struct Server {
     folder: PathBuf,
 }
@@ -172,7 +169,7 @@ impl Server {
     }
 
     fn connect(&self) -> Client {
-        // Bounded by the test runner; a server that does not come up says why on standard error.
+        // The test runner's timeout bounds this loop. Startup errors go to stderr.
         loop {
             if let Ok(client) = Client::connect(&self.folder.join("client")) {
                 return client;
