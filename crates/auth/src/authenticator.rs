@@ -1,4 +1,4 @@
-//! From the credentials of a call to its user.
+//! Maps a call's credentials to its user.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};

@@ -1,4 +1,4 @@
-//! Finds out who is calling: the half of authentication that is local to a member.
+//! Identifies callers. This is the member-local half of authentication.
 //!
 //! [`Passwords`] checks a login. [`Authenticator`] turns the token or certificate of a later call into a [`CallUser`].
 //! What that user may do is replicated state and decided by [`kvorum_member::auth`].
