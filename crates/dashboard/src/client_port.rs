@@ -116,7 +116,7 @@ impl Site {
         }
     }
 
-    /// Answers a call that reads replicated state.
+    /// Handles a call that reads replicated state.
     async fn read(&self, name: &str, body: &[u8], mut viewer: Viewer) -> Result<Value, Status> {
         let is_current = viewer.catch_up().await?;
         let Workers { lookups, scans } = &self.workers;

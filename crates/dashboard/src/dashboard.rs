@@ -36,11 +36,11 @@ impl Dashboard {
 
     /// Adds this member's reports to the handler of a peer port.
     #[must_use]
-    pub fn peer_port(&self, others: Arc<dyn HttpHandler>) -> Arc<dyn HttpHandler> {
+    pub fn peer_port(&self, fallback: Arc<dyn HttpHandler>) -> Arc<dyn HttpHandler> {
         Arc::new(PeerPort {
             health: Arc::clone(&self.health),
             cluster: self.member.identity().cluster,
-            others,
+            others: fallback,
         })
     }
 
@@ -48,7 +48,7 @@ impl Dashboard {
     #[must_use]
     pub fn client_port(
         &self,
-        others: Arc<dyn HttpHandler>,
+        fallback: Arc<dyn HttpHandler>,
         services: Arc<dyn Service>,
         gate: &Gate,
     ) -> Arc<dyn HttpHandler> {
@@ -60,7 +60,7 @@ impl Dashboard {
             caller: Caller::new(gate.guard(services), self.member.metrics()),
             gate: gate.clone(),
         });
-        Arc::new(ClientPort { site, others })
+        Arc::new(ClientPort { site, others: fallback })
     }
 
     /// Logs how to open the dashboard on a client port.

@@ -1,4 +1,4 @@
-//! Gives this member's reports to the dashboards of the others.
+//! Serves this member's reports to its peers' dashboards.
 
 use std::sync::Arc;
 

@@ -15,7 +15,7 @@ pub(crate) struct Span {
 }
 
 impl Span {
-    /// The range that a request or permission with these fields means.
+    /// Interprets `key` and `range_end` as in a request or permission.
     pub(crate) fn from_wire(key: &[u8], range_end: &[u8]) -> Self {
         let end: Bytes = match range_end {
             [] => [key, &[0]].concat().into(),

@@ -1,7 +1,7 @@
 //! The user behind a call, and what that user may see.
 //!
-//! Nobody sees anything here that gRPC on the same port would refuse them: the same authenticator identifies the
-//! caller, and the same [`Access`] checks run against the view that is read.
+//! The dashboard shows nothing that gRPC on the same port would deny: the same authenticator identifies the
+//! caller, and the same [`Access`] checks run against the view being read.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use crate::span::{Span, Spans};
 
-/// How long a read waits for the leader before it settles for what this member knows.
+/// How long a read waits for the leader before falling back to local state.
 pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
@@ -56,7 +56,7 @@ impl Viewer {
         Ok(viewer)
     }
 
-    /// Moves on to the newest view. Returns whether a quorum has confirmed that it is current.
+    /// Switches to the latest view. Returns whether a quorum has confirmed that it is current.
     pub(crate) async fn catch_up(&mut self) -> Result<bool, Status> {
         self.access()?.check_identified().map_err(refusal)?;
         let is_current = self.member.has_leader()
@@ -156,7 +156,8 @@ pub(crate) fn readable_by(store: &AuthStore, principal: Principal<'_>) -> Spans 
     )
 }
 
-/// The error as gRPC words it. Errors that a login resolves get one code, on which the page offers the login.
+/// Uses the gRPC message. Errors that a login would fix map to `Unauthenticated`, which makes the page offer
+/// one.
 pub(crate) fn refusal(error: impl Into<RequestError>) -> Status {
     match error.into() {
         error @ (RequestError::UserEmpty | RequestError::AuthOldRevision) => {

@@ -13,7 +13,6 @@ pub(super) const LIST_BYTES_MAX: usize = 1 << 20;
 /// Bytes of a value that are shown in a list.
 pub(super) const EXCERPT_BYTES_MAX: usize = 4 << 10;
 
-/// Bytes that arrive in base64.
 #[derive(Default, Deserialize)]
 #[serde(try_from = "String")]
 pub(super) struct Binary(pub(super) Vec<u8>);

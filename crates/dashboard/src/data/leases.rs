@@ -123,7 +123,7 @@ fn lock_prefix(key: &[u8], lease: LeaseId) -> Option<&[u8]> {
 /// Each lock with the lease of its holder.
 fn queues(viewer: &Viewer, prefixes: &BTreeSet<Vec<u8>>) -> Result<Vec<(LeaseId, Value)>, Status> {
     let (view, readable) = (&viewer.view.keys, viewer.readable(&Span::prefix(b""))?);
-    // A part of a queue would show the wrong holder.
+    // A partially readable queue could show the wrong holder.
     let spans = prefixes
         .iter()
         .map(|prefix| Span::prefix(prefix))
@@ -157,7 +157,7 @@ fn queues(viewer: &Viewer, prefixes: &BTreeSet<Vec<u8>>) -> Result<Vec<(LeaseId,
     Ok(locks)
 }
 
-/// Only the leader knows the remaining TTLs. Those that it does not tell in time are left out.
+/// Only the leader knows the remaining TTLs. Leases whose request times out are omitted.
 async fn remaining_seconds(viewer: &Viewer, leases: Vec<LeaseId>) -> BTreeMap<LeaseId, i64> {
     if !viewer.member.has_leader() {
         return BTreeMap::new();

@@ -18,7 +18,7 @@ const PREVIEW_BYTES_MAX: usize = 64 << 10;
 
 const PAGE_CHANGES_MAX: usize = 50;
 
-/// The page asks twice a second.
+/// Per poll. The page polls twice a second.
 const WATCH_EVENTS_MAX: usize = 50;
 
 const HISTORY_BATCH: HistoryBounds = HistoryBounds {
@@ -74,7 +74,7 @@ pub(crate) fn history(viewer: &Viewer, query: &Query) -> Result<Value, Status> {
     Ok(json!({ "changes": page, "next": next, "compacted": view.compact_revision() }))
 }
 
-/// The newest events under a prefix since a revision, and the number of all.
+/// The latest events under a prefix since a revision, and their total count.
 ///
 /// The browser keeps the cursor and polls. Unlike a stream, this leaves no state on the member, checks permissions every
 /// time, and does not occupy one of the six connections that a browser opens to a host.

@@ -28,11 +28,11 @@ impl Worker {
         viewer: &Viewer,
         query: Q,
     ) -> Result<R, Status> {
-        let turn = Arc::clone(&self.0).lock_owned().await;
+        let guard = Arc::clone(&self.0).lock_owned().await;
         let viewer = viewer.clone();
         let task = tokio::task::spawn_blocking(move || {
             // Held here, because the read goes on if the browser disconnects.
-            let _turn = turn;
+            let _guard = guard;
             read(&viewer, &query)
         });
         task.await.map_err(|_| Status::canceled())?

@@ -1,4 +1,4 @@
-//! Picks the worst fact about the cluster. The page only puts it into words, in the reader's language.
+//! Picks the cluster's most severe problem. The page only renders it, in the user's language.
 
 use serde::Serialize;
 
@@ -15,7 +15,6 @@ const LOW_SPACE_SECONDS: f64 = 24.0 * 3600.0;
 /// A follower that answers heartbeats within this time counts towards the quorum, even if this member cannot reach it.
 const HEARD_SECONDS: f32 = 1.0;
 
-/// What is known about one member.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Observed {
@@ -79,8 +78,8 @@ pub(super) enum Diagnosis {
 }
 
 impl Facts {
-    /// Dates failures back to what links and heartbeats noticed before a page was open, and adds the followers that only
-    /// the leader cannot reach.
+    /// Backdates failures using link and heartbeat data from before a page was opened, and adds followers
+    /// that only the leader cannot reach.
     pub(super) fn add_raft_failures(&mut self) {
         let silences = self
             .leader()
@@ -103,14 +102,14 @@ impl Facts {
     pub(super) fn diagnose(&self) -> Diagnosis {
         let voters = self.voters().count();
         let needed = voters / 2 + 1;
-        let is_heard = |id| {
+        let responds_to_leader = |id| {
             self.leader()
                 .and_then(|live| live.silences.get(&id))
                 .is_some_and(|age| *age < HEARD_SECONDS)
         };
         let reached = self
             .voters()
-            .filter(|it| it.failure.is_none() || is_heard(it.id))
+            .filter(|it| it.failure.is_none() || responds_to_leader(it.id))
             .count();
         // A member that is joining knows no voters yet.
         if voters > 0 && reached < needed {

@@ -112,11 +112,11 @@ impl Health {
         })
     }
 
-    /// The samples of all members, because each has measured only while it led.
+    /// Combines all members' samples, because each only measures while it is the leader.
     pub(crate) async fn latency(&self, period: Period) -> Value {
         let mut samples = Vec::new();
-        for (id, answer) in self.history.collect(&self.member, self.own_history()).await {
-            let Some((history, fetched)) = answer.report else {
+        for (id, result) in self.history.collect(&self.member, self.own_history()).await {
+            let Some((history, fetched)) = result.report else {
                 continue;
             };
             let delay = fetched.elapsed().as_secs_f32();
@@ -132,33 +132,33 @@ impl Health {
 
     pub(crate) async fn slow_requests(&self, viewer: &Viewer) -> Result<Value, Status> {
         viewer.check_root()?;
-        let answers = self
+        let results = self
             .slow
             .collect(&self.member, self.own_slow_requests())
             .await;
         let threshold = self.config.warning_unary_request_duration.to_duration();
-        Ok(json!({ "members": current(&answers), "threshold": threshold.as_secs_f64() }))
+        Ok(json!({ "members": current(&results), "threshold": threshold.as_secs_f64() }))
     }
 
     pub(crate) async fn configuration(&self, viewer: &Viewer) -> Result<Value, Status> {
         viewer.check_root()?;
-        let answers = self
+        let results = self
             .flags
             .collect(&self.member, self.config.changed_flags())
             .await;
-        Ok(json!({ "members": current(&answers) }))
+        Ok(json!({ "members": current(&results) }))
     }
 
     async fn facts(&self) -> Facts {
         let own = self.own_live().await;
-        let answers = self.live.collect(&self.member, own.clone()).await;
+        let results = self.live.collect(&self.member, own.clone()).await;
         let cluster = self.member.read_view().cluster;
-        let members = answers.iter().filter_map(|(id, answer)| {
+        let members = results.iter().filter_map(|(id, result)| {
             Some(Observed {
                 id: *id,
                 is_learner: cluster.roster.member(id.0)?.is_learner,
-                live: answer.current().cloned(),
-                failure: answer.failure.map(|(reason, since)| Failure {
+                live: result.current().cloned(),
+                failure: result.failure.map(|(reason, since)| Failure {
                     reason,
                     age: since.elapsed().as_secs_f32(),
                 }),
@@ -221,9 +221,9 @@ impl Health {
     }
 }
 
-fn current<T>(answers: &BTreeMap<Id, Answer<T>>) -> BTreeMap<Id, Option<&T>> {
-    answers
+fn current<T>(results: &BTreeMap<Id, Answer<T>>) -> BTreeMap<Id, Option<&T>> {
+    results
         .iter()
-        .map(|(id, answer)| (*id, answer.current()))
+        .map(|(id, result)| (*id, result.current()))
         .collect()
 }

@@ -117,7 +117,7 @@ pub(super) struct SlowRequest {
     pub(super) code: String,
 }
 
-/// The answer to `/version`, which official members give too.
+/// The response of `/version`, which etcd members also serve.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Versions {

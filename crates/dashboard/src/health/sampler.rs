@@ -21,7 +21,7 @@ const FORECAST_SAMPLES_MIN: usize = 120;
 #[derive(Default)]
 pub(super) struct Sampler {
     tick_count: usize,
-    /// The last five seconds, after one more tick that is the baseline for totals.
+    /// The last five seconds, plus one earlier tick as the baseline for totals.
     ticks: VecDeque<Tick>,
     samples: VecDeque<Sample>,
     slow_since: Option<Instant>,

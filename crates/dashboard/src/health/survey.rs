@@ -1,4 +1,4 @@
-//! Fetches one kind of report from all other members. All open pages share a round.
+//! Fetches one kind of report from all peers. Open pages share the requests.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,10 +18,10 @@ use super::report::Id;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 const REPORT_BYTES_MAX: usize = 4 << 20;
 
-/// How long a round waits for a member that failed in the previous one. A later answer is used by the next round.
+/// How long to wait for a peer whose previous request failed. A later response is used by the next poll.
 const FAILING_WAIT: Duration = Duration::from_millis(30);
 
-/// A failure says nothing about the present if its repetition is this overdue.
+/// A failure is forgotten once its retry is this overdue.
 const FAILURE_MEMORY: Duration = Duration::from_secs(10);
 
 /// Why a member gave no report. Unlike the text of an error, it reveals no address.
@@ -84,7 +84,7 @@ impl<T: Clone + Default + DeserializeOwned + Send + Sync + 'static> Survey<T> {
         }
     }
 
-    /// The answers of all members, with `own` as that of this one.
+    /// Returns all members' reports, using `own` for this member.
     pub(super) async fn collect(&self, member: &Member, own: T) -> BTreeMap<Id, Answer<T>> {
         let own = Answer {
             report: Some((Arc::new(own), Instant::now())),
@@ -105,11 +105,11 @@ impl<T: Clone + Default + DeserializeOwned + Send + Sync + 'static> Survey<T> {
             if peer.request.as_ref().is_some_and(JoinHandle::is_finished) {
                 peer.wait(now).await;
             }
-            let pause = peer.asked.map_or(Duration::MAX, |asked| now - asked);
-            if pause > self.interval + FAILURE_MEMORY {
+            let elapsed = peer.asked.map_or(Duration::MAX, |requested_at| now - requested_at);
+            if elapsed > self.interval + FAILURE_MEMORY {
                 peer.answer.failure = None;
             }
-            if peer.request.is_none() && pause >= self.interval {
+            if peer.request.is_none() && elapsed >= self.interval {
                 let url = listed.peer_urls[peer.url_index % listed.peer_urls.len()].clone();
                 let fetched = fetch(member.clone(), url, self.path, peer.connection.take());
                 peer.asked = Some(now);
@@ -118,23 +118,23 @@ impl<T: Clone + Default + DeserializeOwned + Send + Sync + 'static> Survey<T> {
                 }));
             }
         }
-        let mut answers = BTreeMap::from([(Id(local), own)]);
+        let mut results = BTreeMap::from([(Id(local), own)]);
         for (id, peer) in &mut *peers {
-            let patience = if peer.answer.failure.is_some() {
+            let wait_limit = if peer.answer.failure.is_some() {
                 FAILING_WAIT
             } else {
                 2 * REPORT_TIMEOUT
             };
-            peer.wait(now + patience).await;
-            answers.insert(*id, peer.answer.clone());
+            peer.wait(now + wait_limit).await;
+            results.insert(*id, peer.answer.clone());
         }
-        answers
+        results
     }
 }
 
 impl<T> Peer<T> {
     async fn wait(&mut self, deadline: Instant) {
-        let (Some(request), Some(asked)) = (&mut self.request, self.asked) else {
+        let (Some(request), Some(requested_at)) = (&mut self.request, self.asked) else {
             return;
         };
         let Ok(joined) = timeout_at(deadline, request).await else {
@@ -150,7 +150,7 @@ impl<T> Peer<T> {
                 self.connection = Some(connection);
             }
             Err(error) => {
-                let since = self.answer.failure.map_or(asked, |(_, since)| since);
+                let since = self.answer.failure.map_or(requested_at, |(_, since)| since);
                 self.answer.failure = Some((reason(&error), since));
                 self.url_index += 1;
             }
@@ -162,9 +162,9 @@ async fn fetch<T: DeserializeOwned>(
     member: Member,
     url: String,
     path: &'static str,
-    kept: Option<HttpConnection>,
+    idle_connection: Option<HttpConnection>,
 ) -> io::Result<Fetched<T>> {
-    let mut connection = match kept.filter(HttpConnection::is_open) {
+    let mut connection = match idle_connection.filter(HttpConnection::is_open) {
         Some(connection) => connection,
         None => member.dialer().dial(&url, REPORT_TIMEOUT).await?,
     };
