@@ -1,8 +1,8 @@
-//! Alarms: facts about members that switch requests off until an operator clears them.
+//! Alarms, which block some requests until an operator clears them.
 //!
-//! An alarm is raised and cleared through the log, so all members refuse the same requests from
-//! the same entry on. `NOSPACE` of any member refuses what adds data; `CORRUPT` of any member
-//! refuses everything that reads or writes keys in the log, and leases.
+//! Alarms are raised and cleared through the log, so all members start rejecting requests at the same entry.
+//! `NOSPACE` on any member blocks requests that add data; `CORRUPT` blocks all key and lease requests that go
+//! through the log.
 //!
 //! Source: etcd v3.7.1 server/etcdserver/api/v3alarm/alarms.go, apply/apply.go (Alarm).
 
@@ -11,26 +11,26 @@ use std::collections::BTreeSet;
 use kvorum_proto::etcdserverpb::{AlarmMember, AlarmType};
 use kvorum_proto::ids::MemberId;
 
-/// The alarms that are on, ordered by kind and member.
+/// The active alarms, ordered by kind and member.
 ///
-/// A kind this release does not know is kept and listed; it switches nothing off.
+/// Unknown kinds are stored and listed, but block nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Alarms {
     raised: BTreeSet<(i32, MemberId)>,
 }
 
 impl Alarms {
-    /// No alarm.
+    /// Creates an empty set.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Raises an alarm; false when it was on, or when `kind` is `NONE` (0).
+    /// Raises an alarm. Returns false if it was already active or `kind` is `NONE` (0).
     pub fn activate(&mut self, member: MemberId, kind: i32) -> bool {
         kind != AlarmType::None as i32 && self.raised.insert((kind, member))
     }
 
-    /// Clears an alarm; false when it was not on.
+    /// Clears an alarm. Returns false if it was not active.
     pub fn deactivate(&mut self, member: MemberId, kind: i32) -> bool {
         self.raised.remove(&(kind, member))
     }

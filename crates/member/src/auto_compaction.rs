@@ -1,24 +1,21 @@
-//! Automatic compaction: when history has been kept long enough, and up to which revision it goes.
+//! Decides when to compact automatically, and up to which revision.
 //!
-//! Two rules, of which an operator chooses one:
+//! There are two modes:
 //!
-//! - *By time* (`periodic`). The machine notes the current revision in intervals of a tenth of the
-//!   period, at most six minutes, and remembers those of one period: the oldest is that of a period
-//!   ago when a new one is noted, and of an interval more when it is looked at next. When a whole
-//!   period has passed since the start, history before that revision goes; then again after each
-//!   period, but at least once an hour. A compaction that failed is tried again an interval later.
-//!   Example: with a period of 24 h the first compaction comes after a day, the next ones every
-//!   hour, each up to the revision of a day and six minutes before.
-//! - *By number* (`revision`). Every five minutes history before the last so many revisions goes.
+//! - `periodic` samples the current revision every tenth of the retention period (at most six minutes apart)
+//!   and keeps one period of samples. After the first full period it compacts to the oldest sample, then
+//!   repeats every period or every hour, whichever is shorter. Failures are retried at the next sample. With
+//!   a period of 24 h, compaction starts after a day and runs hourly, up to the revision of 24 h 6 min ago.
+//! - `revision` runs every five minutes and keeps a fixed number of revisions.
 //!
-//! The machine runs on every member, so that a new leader knows the revisions of the past, and acts
-//! on the leader alone; a compaction is a request like a client's and goes through the log.
+//! Every member samples, so a new leader has the history it needs. Only the leader proposes compactions,
+//! which go through the log like a client's.
 //!
 //! # Invariants
 //!
-//! - At most one compaction is under way: between [`AutoCompaction::step`] that returned one and
-//!   [`AutoCompaction::done`] there is no deadline.
-//! - No revision is asked for twice in a row, and none that was current less than a period ago.
+//! - At most one compaction is in flight: there is no deadline from the [`AutoCompaction::step`] that returns
+//!   it until [`AutoCompaction::done`].
+//! - No revision is compacted twice, and none that was current less than a period ago.
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/api/v3compactor/periodic.go` and `revision.go`.
 
@@ -27,26 +24,25 @@ use std::time::Duration;
 
 use kvorum_proto::ids::Moment;
 
-/// Longest time between two compactions by time.
+/// Maximum interval between periodic compactions.
 const COMPACT_INTERVAL_MAX: Duration = Duration::from_secs(60 * 60);
-/// Into so many intervals the time between two compactions is divided.
 const INTERVALS: u32 = 10;
-/// Shortest interval; a period of some nanoseconds must not keep a core busy.
+/// Keeps a tiny retention period from causing a busy loop.
 const INTERVAL_MIN: Duration = Duration::from_millis(1);
-/// Interval of compactions by number.
+/// Interval between compactions in `revision` mode.
 const REVISION_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
 /// How much history is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retention {
-    /// That of so much time, above 0.
+    /// A nonzero period.
     Time(Duration),
-    /// So many revisions, above 0.
+    /// A nonzero number of revisions.
     Revisions(u64),
 }
 
 impl Retention {
-    /// The pause between two looks, which is also the one before a failed compaction is tried again.
+    /// The sampling interval, which is also the retry delay after a failed compaction.
     #[must_use]
     pub fn interval(self) -> Duration {
         match self {
@@ -55,7 +51,6 @@ impl Retention {
         }
     }
 
-    /// How many noted revisions reach one period back.
     fn samples(self) -> usize {
         match self {
             Self::Time(period) => {
@@ -67,24 +62,24 @@ impl Retention {
     }
 }
 
-/// The machine; see the module.
+/// Schedules automatic compactions; see the module documentation.
 #[derive(Debug)]
 pub struct AutoCompaction {
     retention: Retention,
-    /// Current revisions, the oldest first, an interval between two.
+    /// One revision per sampling interval, oldest first.
     noted: VecDeque<i64>,
-    /// When to look next; none while a compaction is under way.
+    /// `None` while a compaction is in flight.
     next: Option<Moment>,
     /// The last revision that was compacted; 0 for none.
     compacted: i64,
-    /// When that was; at first the start.
+    /// Initially the start time.
     since: Moment,
-    /// Least time from `since` to the next compaction.
+    /// Minimum time from the last compaction to the next.
     pause: Duration,
 }
 
 impl AutoCompaction {
-    /// Begins at `now`, when `revision` is current.
+    /// Starts sampling, with `revision` as the current revision.
     #[must_use]
     pub fn new(retention: Retention, now: Moment, revision: i64) -> Self {
         let pause = match retention {
@@ -103,31 +98,32 @@ impl AutoCompaction {
         machine
     }
 
-    /// When [`step`](Self::step) has something to do; `None` while a compaction is under way.
+    /// When to call [`step`](Self::step); `None` while a compaction is in flight.
     #[must_use]
     pub fn deadline(&self) -> Option<Moment> {
         self.next
     }
 
-    /// The revision to compact now, if there is one; then [`done`](Self::done) has to follow.
+    /// Returns the revision to compact to, if one is due. The caller must then call
+    /// [`Self::on_compaction_finished`].
     ///
     /// `revision` is the current one. Nothing happens before the deadline.
-    pub fn step(&mut self, now: Moment, revision: i64, leads: bool) -> Option<i64> {
+    pub fn step(&mut self, now: Moment, revision: i64, is_leader: bool) -> Option<i64> {
         if self.next.is_none_or(|next| now < next) {
             return None;
         }
-        let wanted = leads.then(|| self.due(now, revision)).flatten();
-        match wanted {
+        let target = is_leader.then(|| self.due(now, revision)).flatten();
+        match target {
             Some(_) => self.next = None,
             None => self.wait(now, revision),
         }
-        wanted
+        target
     }
 
-    /// The compaction of `compacted` has ended; `went` also when somebody else was faster. `revision`
-    /// is the current one.
-    pub fn done(&mut self, now: Moment, compacted: i64, went: bool, revision: i64) {
-        if went {
+    /// Reports the result of compacting to `compacted`. "Already compacted" counts as success. `revision` is
+    /// the current revision.
+    pub fn done(&mut self, now: Moment, compacted: i64, succeeded: bool, revision: i64) {
+        if succeeded {
             self.compacted = compacted;
             self.since = now;
         }
@@ -135,18 +131,18 @@ impl AutoCompaction {
     }
 
     fn due(&mut self, now: Moment, revision: i64) -> Option<i64> {
-        let wanted = match self.retention {
+        let target = match self.retention {
             Retention::Time(_) => self.noted.front().copied().unwrap_or_default(),
             Retention::Revisions(kept) => revision.saturating_sub_unsigned(kept).max(0),
         };
         let waited = now.since(self.since) >= self.pause;
-        if !waited || wanted <= 0 || wanted == self.compacted {
+        if !waited || target <= 0 || target == self.compacted {
             return None;
         }
         if let Retention::Time(period) = self.retention {
             self.pause = period.min(COMPACT_INTERVAL_MAX);
         }
-        Some(wanted)
+        Some(target)
     }
 
     fn wait(&mut self, now: Moment, revision: i64) {
@@ -169,48 +165,48 @@ mod tests {
         Moment(Duration::from_secs(seconds))
     }
 
-    /// Runs a leader for `seconds`; the revision is the time in seconds and one. Gives the time of each
-    /// compaction with its revision. `outcome` says for each time whether the compaction went.
+    /// Returns the time and revision of each compaction. The current revision is the time in seconds plus
+    /// one.
     fn run(
         retention: Retention,
         seconds: u64,
-        leads: impl Fn(u64) -> bool,
-        outcome: impl Fn(u64) -> bool,
+        is_leader_at: impl Fn(u64) -> bool,
+        succeeds_at: impl Fn(u64) -> bool,
     ) -> Vec<(u64, i64)> {
         let revision = |moment: Moment| moment.0.as_secs() as i64 + 1;
         let mut machine = AutoCompaction::new(retention, at(0), 1);
         let mut compactions = Vec::new();
         while let Some(now) = machine.deadline().filter(|next| *next <= at(seconds)) {
             let time = now.0.as_secs();
-            if let Some(wanted) = machine.step(now, revision(now), leads(time)) {
-                assert_eq!(machine.deadline(), None, "one at a time");
-                compactions.push((time, wanted));
-                machine.done(now, wanted, outcome(time), revision(now));
+            if let Some(target) = machine.step(now, revision(now), is_leader_at(time)) {
+                assert_eq!(machine.deadline(), None, "only one compaction may be in flight");
+                compactions.push((time, target));
+                machine.done(now, target, succeeds_at(time), revision(now));
             }
         }
         compactions
     }
 
-    fn check(retention: Retention, seconds: u64, wanted: &[(u64, i64)]) {
-        assert_eq!(run(retention, seconds, |_| true, |_| true), wanted);
+    fn check(retention: Retention, seconds: u64, expected: &[(u64, i64)]) {
+        assert_eq!(run(retention, seconds, |_| true, |_| true), expected);
     }
 
     #[test]
     fn a_short_period_compacts_once_in_each_up_to_one_before() {
         let ten_minutes = Retention::Time(Duration::from_secs(10 * MINUTE));
-        let wanted = [(600, 1), (1200, 541), (1800, 1141)];
-        check(ten_minutes, 30 * MINUTE, &wanted);
+        let expected = [(600, 1), (1200, 541), (1800, 1141)];
+        check(ten_minutes, 30 * MINUTE, &expected);
     }
 
     #[test]
     fn a_long_period_compacts_every_hour_after_the_first_whole_one() {
         let day = Retention::Time(Duration::from_secs(24 * HOUR));
-        let wanted = [
+        let expected = [
             (24 * HOUR, 1),
             (25 * HOUR, 1 + 54 * MINUTE as i64),
             (26 * HOUR, 1 + 114 * MINUTE as i64),
         ];
-        check(day, 26 * HOUR, &wanted);
+        check(day, 26 * HOUR, &expected);
         assert_eq!(day.interval(), Duration::from_secs(6 * MINUTE));
     }
 
@@ -226,16 +222,16 @@ mod tests {
 
     #[test]
     fn a_period_that_tenths_do_not_divide_keeps_what_is_younger() {
-        // Looks are 6 min apart; 90 min have 15 of them.
+        // 90 minutes hold 15 samples, 6 minutes apart.
         let long = Retention::Time(Duration::from_secs(90 * MINUTE));
-        let wanted = [(90 * MINUTE, 1), (150 * MINUTE, 1 + 54 * MINUTE as i64)];
-        check(long, 150 * MINUTE, &wanted);
+        let expected = [(90 * MINUTE, 1), (150 * MINUTE, 1 + 54 * MINUTE as i64)];
+        check(long, 150 * MINUTE, &expected);
     }
 
     #[test]
     fn by_number_every_five_minutes_what_is_older_goes() {
         let thousand = Retention::Revisions(1000);
-        // After 15 min the revision is 901: nothing is older.
+        // After 15 minutes the revision is only 901, so there is nothing to compact yet.
         check(thousand, 25 * MINUTE, &[(1200, 201), (1500, 501)]);
         check(Retention::Revisions(u64::MAX), HOUR, &[]);
     }
@@ -245,7 +241,7 @@ mod tests {
         let fails_until_720 = |time| time > 720;
         let ten_minutes = Retention::Time(Duration::from_secs(10 * MINUTE));
         let found = run(ten_minutes, 1400, |_| true, fails_until_720);
-        // The window goes on, so each try is for what is a period old by then.
+        // Sampling continues, so each retry targets the revision that is one period old by then.
         assert_eq!(
             found,
             [(600, 1), (660, 1), (720, 61), (780, 121), (1380, 721)]
@@ -276,15 +272,15 @@ mod tests {
             Retention::Revisions(5),
         ] {
             let mut machine = AutoCompaction::new(retention, at(0), 10);
-            let mut asked = Vec::new();
+            let mut requested = Vec::new();
             for _ in 0..100 {
-                let now = machine.deadline().expect("nothing is under way");
+                let now = machine.deadline().expect("no compaction is in flight");
                 if let Some(revision) = machine.step(now, 10, true) {
-                    asked.push(revision);
+                    requested.push(revision);
                     machine.done(now, revision, true, 10);
                 }
             }
-            assert_eq!(asked.len(), 1, "{retention:?}");
+            assert_eq!(requested.len(), 1, "{retention:?}");
         }
     }
 
@@ -295,7 +291,7 @@ mod tests {
             INTERVAL_MIN
         );
         let mut machine = AutoCompaction::new(Retention::Time(Duration::from_nanos(1)), at(0), 7);
-        let now = machine.deadline().expect("nothing is under way");
+        let now = machine.deadline().expect("no compaction is in flight");
         assert_eq!(machine.step(now, 9, true), Some(7));
     }
 }

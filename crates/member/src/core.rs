@@ -1,54 +1,50 @@
-//! The machines of one member and the queues between them.
+//! A member's state machines and the queues between them.
 //!
-//! [`Core`] is what the server's core thread and the simulator's scheduler both turn. It decides
-//! nothing: the machines decide, the router says where an output goes, and the queues here hold it
-//! until its machine is stepped. The server steps until nothing is left ([`Core::run`]); the
-//! simulator chooses.
+//! The server's core thread and the simulator both drive a [`Core`]. The router sends each output to a queue,
+//! where it waits until its state machine is stepped. The server steps until all are idle ([`Core::run`]);
+//! the simulator picks the order.
 //!
 //! # The life of a put
 //!
-//! 1. A client's put arrives as [`Input::Propose`] with a request id and the encoded request.
-//! 2. *Consensus* gives it an index and a term and asks for an append under a ticket.
-//! 3. *Log* gathers appends into one group and asks for a [`Output::Job`]; the shell writes and
-//!    syncs it and comes back with [`Input::JobDone`]. Appends that came meanwhile are the next
-//!    group.
-//! 4. The ticket is persisted: *consensus* counts this member's copy, finds the entry committed (a
-//!    lone member needs nobody else) and hands it out.
-//! 5. *Apply* changes the state, publishes a view of it and only then lets the reply go:
-//!    [`Output::Reply`]. The events of the change go to [`Output::Watch`].
-//! 6. Apply's progress goes back to consensus as a watermark, which trims the log in memory.
+//! 1. The put arrives as [`Input::Propose`], with a request ID and the encoded request.
+//! 2. *Consensus* assigns an index and a term, and requests an append with a ticket.
+//! 3. *Log* groups appends into one [`Output::Job`]. The shell writes and syncs it, then reports
+//!    [`Input::JobDone`]. Appends that arrive meanwhile form the next group.
+//! 4. Once the ticket is durable, *consensus* counts the local copy. It delivers the entry when a quorum has
+//!    it.
+//! 5. *Apply* updates the state, publishes a view, and only then emits [`Output::Reply`]. Events go to
+//!    [`Output::Watch`].
+//! 6. The applied index goes back to consensus, which trims the in-memory log.
 //!
 //! # The life of a read
 //!
-//! 1. [`Input::Read`] with a token. *Consensus* asks, once for all reads that wait, which index a
-//!    linearizable read must see; a lone member that has committed in its term knows at once.
+//! 1. [`Input::Read`] arrives with a token. *Consensus* gets one read index for all pending reads; a single
+//!    voter that has committed in its term knows it immediately.
 //! 2. *Apply* holds the token until it has applied that index: [`Output::ReadReady`].
 //! 3. The shell reads the newest published view in the request's own thread.
 //!
-//! # Why nothing can wait for itself
+//! # Why there are no deadlocks
 //!
-//! Only inputs from outside queue without bound here, and the machines refuse them beyond theirs.
-//! Persisted and applied positions are watermarks in one slot each. Committed entries flow by
-//! credit. A proposal that a machine wants is an intent that may be lost. So every step ends, and
-//! [`Core::run`] does.
+//! Only external inputs can pile up, and the state machines reject them beyond their limits. The persisted
+//! and applied positions take one slot each, committed entries are flow-controlled, and internal proposals
+//! may be dropped. So no step blocks, and [`Core::run`] terminates.
 //!
 //! # Checkpoints
 //!
-//! What is in memory becomes files in the background, in the order that [`crate::checkpoint`] explains:
-//! [`Output::StateJob`], [`Input::StateDone`], a snapshot record through consensus and log, and only
-//! then older files go.
+//! In-memory state is written in the background, in the order described in [`crate::checkpoint`]:
+//! [`Output::StateJob`], [`Input::StateDone`], a WAL snapshot record, and only then the removal of old files.
 //!
-//! # A state from the leader
+//! # Receiving a snapshot
 //!
-//! A member that fell too far behind gets the leader's state in place of entries ([`Input::Snapshot`]). Entries of its own
-//! clients may be among those, and apply never sees them, so no reply tells what became of them. Hence a read index is
-//! asked for once the state is installed: when what was committed by then is applied, whoever still waits is told that
-//! there will be no answer ([`Output::AnswersLost`]). What is in the log behind the state is answered as ever.
+//! A member that falls too far behind gets a snapshot ([`Input::Snapshot`]). It may cover local proposals,
+//! which are then never applied individually and get no reply. So the member requests a read index after
+//! installing it. Once that index is applied, [`Output::AnswersLost`] fails the proposals that are still
+//! waiting. Entries after the snapshot get their replies as usual.
 //!
 //! # Replay
 //!
-//! After a restart the entries that were committed before it are applied again. Their outputs
-//! towards the outside are dropped: whoever waited is gone. [`Core::replay`] tells how far it is.
+//! After a restart, previously committed entries are applied again. Their replies and events are dropped,
+//! because no client is waiting. [`Core::replay`] reports the progress.
 
 mod durability;
 mod messages;
@@ -77,32 +73,31 @@ use router::{Delivery, LogInput, Router};
 pub use messages::{Input, Output};
 pub use router::REMOVED;
 
-/// How many records one background step of a compaction visits when nothing else is said: well
-/// under a millisecond of work.
+/// Default number of records per compaction step, which takes well under a millisecond.
 const COMPACT_STEP_RECORDS: usize = 500;
 
 /// The revision of a store that nothing was written to.
 const EMPTY_REVISION: i64 = 1;
 
-/// One of the machines of a member.
+/// Identifies one of a member's state machines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Machine {
     /// Orders requests.
     Consensus,
-    /// Makes the order durable.
+    /// Writes the WAL.
     Log,
-    /// Carries requests out.
+    /// Applies committed entries.
     Apply,
-    /// Counts leases down.
+    /// Expires leases.
     Lease,
-    /// Apply's work in the background: removes compacted history, a bounded piece per step.
+    /// Removes compacted history in bounded background steps.
     Compaction,
-    /// Brings the state into files.
+    /// Writes checkpoints.
     Checkpoint,
 }
 
 impl Machine {
-    /// All machines, in the order in which the server steps them: what gives the disk work first.
+    /// All state machines in the server's stepping order, which starts disk writes first.
     pub const ALL: [Machine; 6] = [
         Machine::Consensus,
         Machine::Log,
@@ -113,7 +108,7 @@ impl Machine {
     ];
 }
 
-/// How far the replay after a restart is.
+/// The progress of the log replay after a restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Replay {
     /// The last entry applied.
@@ -122,7 +117,7 @@ pub struct Replay {
     pub end: LogIndex,
 }
 
-/// One member; see the module.
+/// All state machines of one member; see the module documentation.
 #[derive(Debug)]
 pub struct Core {
     consensus: Consensus,
@@ -133,20 +128,20 @@ pub struct Core {
     router: Router,
     compact_step_records: usize,
     checkpoints: Checkpoints,
-    /// Segments that the disk is writing.
+    /// Segments being written.
     writing: BTreeSet<SegmentId>,
-    /// Those of a state that a snapshot has replaced since.
+    /// Segments still being written for a state that a snapshot has replaced.
     orphans: BTreeSet<SegmentId>,
     segment_bytes: u64,
-    /// Last index and waiting bytes of the log at the last tick, if anything waited.
+    /// The WAL's last index and buffered bytes at the previous tick, if anything was buffered.
     waiting: Option<(LogIndex, usize)>,
     /// The log is durable up to here.
     durable: Ticket,
-    /// Snapshots whose state is taken over, and whose files the disk has not adopted yet.
+    /// Installed snapshots whose files have not replaced the old checkpoint yet.
     adopting: VecDeque<LogIndex>,
-    /// Received states that wait for consensus to want them.
+    /// Received snapshots that consensus has not accepted yet.
     received: BTreeMap<LogIndex, Box<Apply>>,
-    /// How this member calls itself, for a roster that does not know it yet.
+    /// The configured name and peer URLs, in case the membership lacks this member.
     own_name: String,
     own_urls: Vec<String>,
     queues: Queues,
@@ -154,7 +149,6 @@ pub struct Core {
     outputs: VecDeque<Output>,
 }
 
-/// What waits for each machine.
 #[derive(Debug, Default)]
 struct Queues {
     consensus: VecDeque<consensus::Input>,
@@ -169,10 +163,10 @@ struct Queues {
 }
 
 impl Core {
-    /// The first start of a member of a new cluster, on an empty log.
+    /// Starts a member of a new cluster, on an empty WAL.
     ///
     /// # Errors
-    /// When the settings do not fit together.
+    /// If the configuration is invalid.
     pub fn bootstrap(
         config: consensus::Config,
         members: &[InitialMember],
@@ -188,10 +182,10 @@ impl Core {
         ))
     }
 
-    /// The first start of a member that joins a cluster which exists, on an empty log.
+    /// Starts a member that joins an existing cluster, on an empty WAL.
     ///
     /// # Errors
-    /// When the settings do not fit together.
+    /// If the configuration is invalid.
     pub fn join(
         config: consensus::Config,
         log: wal::Log,
@@ -201,11 +195,10 @@ impl Core {
         Ok(Self::new(Consensus::join(config)?, log, apply, lease))
     }
 
-    /// A later start. `apply` stands at the snapshot of what was recovered.
+    /// Restarts from a recovered WAL. `apply` must be at the index of its snapshot record.
     ///
     /// # Errors
-    /// When the log cannot be taken up; [`RestoreError::Unfinished`] asks for a bootstrap or a join on
-    /// the same log.
+    /// If the log is invalid. After [`RestoreError::Unfinished`], bootstrap or join on the same WAL.
     pub fn restore(
         config: consensus::Config,
         recovered: wal::Recovered,
@@ -216,8 +209,8 @@ impl Core {
         Self::restore_alone(config, recovered, Vec::new(), log, apply, lease)
     }
 
-    /// A later start that makes this member the only one; `changes` are those of a
-    /// [`Rescue`](crate::rescue::Rescue), and none makes it any later start.
+    /// Restarts as the only member, using the `changes` of a [`Rescue`](crate::rescue::Rescue). Without
+    /// changes this is a normal restart.
     ///
     /// # Errors
     /// As for [`restore`](Self::restore).
@@ -277,26 +270,23 @@ impl Core {
         core
     }
 
-    /// How many records a background step of a compaction visits from now on; at least one.
-    ///
-    /// It changes how fast history goes, never what goes.
+    /// Sets the number of records per compaction step (at least one). Affects only speed, not the result.
     pub fn set_compact_step(&mut self, records_max: usize) {
         self.compact_step_records = records_max.max(1);
     }
 
-    /// Gives back the memory of a job of the log that is done; see [`wal::Log::reuse`].
+    /// Returns a finished WAL job so that its buffers can be reused.
     pub fn reuse(&mut self, job: wal::Job) {
         self.log.reuse(job);
     }
 
-    /// Takes all of some requests in, to be carried out in this order, as [`Input::Propose`] does. The list is empty then
-    /// and has room for the next ones.
+    /// Like [`Input::Propose`], but leaves an empty list with spare capacity in `proposals`.
     pub fn propose(&mut self, proposals: &mut Vec<Proposal>) {
-        let room = self.consensus.spare_proposals();
-        self.input(Input::Propose(std::mem::replace(proposals, room)));
+        let spare = self.consensus.spare_proposals();
+        self.input(Input::Propose(std::mem::replace(proposals, spare)));
     }
 
-    /// Takes an input in; its machine is then ready.
+    /// Queues an input for its state machine.
     pub fn input(&mut self, input: Input) {
         let consensus = match input {
             Input::Tick => {
@@ -331,7 +321,7 @@ impl Core {
             Input::JobDone(job) => return self.queues.jobs_done.push_back(job),
             Input::StateDone(done) => return self.queues.state_done.push_back(done),
             Input::Defragment => {
-                // What is not in files yet goes there, and what was replaced can go.
+                // A checkpoint lets replaced segments be deleted.
                 self.checkpoints.ask();
                 return self.queues.apply.push_back(apply::Input::Defragment);
             }
@@ -363,9 +353,8 @@ impl Core {
         self.queues.consensus.push_back(consensus);
     }
 
-    /// A commit index waits in the log for company. Where none comes from one tick to the next it goes
-    /// alone: a member that has to go on without the others knows from it what was decided (see
-    /// [`crate::rescue`]).
+    /// A new commit index is normally batched with the next write. If none comes for a whole tick, flush it,
+    /// because [`crate::rescue`] relies on it.
     fn flush_when_idle(&mut self) {
         let (last, bytes) = (self.log.last_index(), self.log.waiting_bytes());
         let waiting = (bytes > 0).then_some((last, bytes));
@@ -375,8 +364,7 @@ impl Core {
         self.waiting = waiting;
     }
 
-    /// Whether the next [`Input::Tick`] leads to anything, now or after others. While it does not, the shell need
-    /// not wake for ticks; nobody misses those that were left out.
+    /// Whether ticks have any effect. While they do not, the shell may skip them and need not catch up later.
     pub fn needs_ticks(&self) -> bool {
         self.consensus.needs_ticks() || self.log.waiting_bytes() > 0
     }
@@ -394,7 +382,7 @@ impl Core {
             Machine::Log => {
                 !queues.appends.is_empty() || !queues.jobs_done.is_empty() || queues.flush
             }
-            // A store whose files do not keep up takes nothing more until they do.
+            // Backpressure: stop applying while segment writes lag behind.
             Machine::Apply => !queues.apply.is_empty() && !self.apply.is_backlogged(),
             Machine::Checkpoint => !queues.state_done.is_empty() || self.checkpoint_is_due(now),
             Machine::Lease => !queues.lease.is_empty() || self.lease_is_due(now),
@@ -409,8 +397,7 @@ impl Core {
             .filter(move |&machine| self.is_ready(machine, now))
     }
 
-    /// Lets one machine work off what waits for it; apply takes one input at a time. Does nothing
-    /// when nothing waits.
+    /// Processes the queued inputs of one state machine. Apply handles only one input per step.
     pub fn step(&mut self, machine: Machine, now: Moment) {
         match machine {
             Machine::Consensus => self.step_consensus(),
@@ -422,7 +409,7 @@ impl Core {
         }
     }
 
-    /// Steps until only the background has something to do, and that once.
+    /// Steps all state machines until they are idle, with at most one compaction step.
     pub fn run(&mut self, now: Moment) {
         self.run_foreground(now);
         if self.apply.compaction_pending() {
@@ -441,13 +428,12 @@ impl Core {
         }
     }
 
-    /// The next thing to be done outside.
+    /// Returns the next output for the shell, if any.
     pub fn take_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
-    /// When to call [`run`](Self::run) again if no input comes before; `None` for not at all. Ticks
-    /// are inputs and not counted.
+    /// When to call [`Self::run`] again if no input arrives. Does not account for ticks.
     pub fn deadline(&self) -> Option<Moment> {
         if self.apply.compaction_pending() {
             return Some(Moment::default());
@@ -455,7 +441,7 @@ impl Core {
         self.foreground_deadline()
     }
 
-    /// The same for a shell that gives the steps of a compaction a time of its own: what the other machines wait for.
+    /// Like [`Self::deadline`], but ignores compaction, for a shell that paces it separately.
     pub fn foreground_deadline(&self) -> Option<Moment> {
         let checkpoint = self.checkpoint_deadline();
         [self.lease.next_deadline(), checkpoint]
@@ -464,18 +450,18 @@ impl Core {
             .min()
     }
 
-    /// How far the replay is; `None` when it is over or there was none.
+    /// The replay's progress, or `None` if no replay is running.
     pub fn replay(&self) -> Option<Replay> {
         let (applied, end) = (self.apply.applied(), self.consensus.replay_end());
         (applied < end).then_some(Replay { applied, end })
     }
 
-    /// Where consensus stands.
+    /// The current leadership and log positions.
     pub fn status(&self) -> Status {
         self.consensus.status()
     }
 
-    /// How far each member is, by ascending id; empty unless this member leads.
+    /// Replication progress by ascending member ID; empty unless this member is the leader.
     pub fn progress(&self) -> Vec<PeerProgress> {
         self.consensus.progress()
     }
@@ -490,7 +476,7 @@ impl Core {
         self.consensus.entry(index)
     }
 
-    /// All leases as the deadlines know them.
+    /// The lease deadlines.
     pub fn leases(&self) -> &Deadlines {
         &self.lease
     }
@@ -500,7 +486,7 @@ impl Core {
         &self.apply
     }
 
-    /// Panics with the rule that broke. For tests and the simulator: it looks at everything.
+    /// Panics if an invariant is violated. Does a full scan; for tests and the simulator.
     pub fn check_invariants(&self) {
         self.consensus.check_invariants();
         self.log.check_invariants();
@@ -516,7 +502,7 @@ impl Core {
         let queued = !self.queues.appends.is_empty();
         assert!(
             queued || self.log.last_index() <= last,
-            "the log holds what consensus gave it"
+            "the WAL is ahead of the Raft log"
         );
     }
 
@@ -524,11 +510,11 @@ impl Core {
         let applied = self.apply.applied();
         assert!(
             self.status().applied <= applied,
-            "consensus learns of progress after it was made"
+            "Raft's applied index is ahead of the state"
         );
         assert!(
             applied <= self.status().committed,
-            "applied what is committed"
+            "applied an uncommitted entry"
         );
     }
 }

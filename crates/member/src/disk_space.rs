@@ -1,70 +1,68 @@
-//! How much free space the disk has, and what a member does about it.
+//! Reacts to low disk space before the disk is full.
 //!
-//! A full disk is foreseen, not met. A *reserve* is really allocated in the directory of the state: what a copy of
-//! segments, a checkpoint and the next file of the log take, so that deletes and compactions can free space. It grows with
-//! what the member stores. The shell tells [`DiskSpace`] in short intervals how much is free:
+//! A *reserve* is preallocated in the state directory. It is large enough for a segment merge, a checkpoint
+//! and the next WAL file, so that deletes and compactions can still free space, and it grows with the stored
+//! data. The shell polls the free space and reports it to [`DiskSpace`]:
 //!
-//! - Below twice [`Needs::free`] the disk is *tight*: a checkpoint is made, and files of the log that are kept only for
-//!   operators are removed. Clients notice nothing.
-//! - Below [`Needs::free`] it is *short*: the reserve is given back to the disk, costly requests are refused here, and the
-//!   alarm `NOSPACE` of this member is raised through the log, so that no member takes more. Reads, deletes, compactions
-//!   and checkpoints go on.
-//! - With enough for both again, the reserve is taken again and requests are accepted; `quota::Recovery` clears the alarm.
+//! - Below twice [`Needs::free`] the disk is *tight*: the member takes a checkpoint and removes WAL files
+//!   kept only for operators. Clients are unaffected.
+//! - Below [`Needs::free`] it is *low*: the member releases the reserve, rejects requests that add data, and
+//!   raises its `NOSPACE` alarm. Reads, deletes, compactions and checkpoints continue.
+//! - Once the minimum and the reserve both fit again, the reserve is reallocated and `quota` clears the
+//!   alarm.
 //!
-//! The last two lines are far enough from each other that giving back the reserve does not make the disk look ample.
+//! The last two thresholds are far enough apart that releasing the reserve does not look like a recovery.
 //!
-//! A file system may also run out of inodes, and then takes no new file however many bytes are free. It counts as short,
-//! too. A quota of the file system looks like a small disk if it is one of a project, as containers have them.
+//! Running out of inodes also counts as low. A project quota, as used for containers, looks like a small
+//! disk.
 
 use std::time::Duration;
 
 use kvorum_storage::vfs;
 
-/// The largest reserve, in bytes: the next file of the log, the runs of the history that may wait to be written, and a copy
-/// of segments.
+/// The maximum reserve: enough for the next WAL file, the unwritten runs and a segment merge.
 pub const RESERVE_BYTES: u64 = 256 << 20;
 /// The reserve of a member that stores nothing yet, in bytes.
 pub const RESERVE_BYTES_MIN: u64 = 32 << 20;
-/// How much the reserve grows for each stored byte: what is stored may be in the log, wait in memory, be copied, and be
-/// copied again before the last checkpoint lets go of the first copy.
+/// A stored byte may be in the WAL, in an unwritten run, and in two merge outputs before a checkpoint
+/// releases the first.
 const RESERVE_PER_STORED_BYTE: u64 = 4;
-/// Free space below which a disk that is not small is short, in bytes: another file of the log, and
-/// what is written between two looks.
+/// Minimum free space, except on small disks: one more WAL file, plus the writes between two polls.
 pub const FREE_BYTES_MIN: u64 = 96 << 20;
 /// Inodes kept in reserve for files created before the alarm takes effect, and for freeing space.
 pub const FREE_FILES_MIN: u64 = 64;
-/// Of a small disk the reserve is this part at most.
+/// The reserve is at most the disk size divided by this.
 const RESERVE_PART: u64 = 8;
-/// Of a small disk the free space is this part at most, and so are the free inodes.
+/// The required free bytes and inodes are at most their total divided by this.
 const FREE_PART: u64 = 4;
-/// Pause between two looks at a disk that may soon be short: in it a member writes less than is free then.
+/// Polling interval for a nearly full disk. A member cannot use up the minimum free space in this time.
 pub const LOOK_PAUSE_MIN: Duration = Duration::from_millis(50);
-/// Pause between two looks at a disk with much free space.
+/// Polling interval for a disk with plenty of free space.
 pub const LOOK_PAUSE_MAX: Duration = Duration::from_millis(500);
-/// No disk is filled faster, in bytes per second.
+/// Assumed upper bound on write throughput.
 const FILLED_BYTES_PER_SECOND_MAX: u64 = 16 << 30;
-/// The part of it that has to be free beyond both before the reserve is taken again.
+/// Recovery needs an extra margin: the minimum free space divided by this.
 const AGAIN_PART: u64 = 8;
-/// While the disk is tight, it is cleaned whenever another such part of the needed free space was taken.
+/// On a tight disk, cleanup repeats whenever free space drops by the minimum divided by this.
 const CLEANING_PART: u64 = 4;
 
 /// Free space of a file system, or of the smaller of two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Free {
-    /// For the contents of files.
+    /// Free bytes.
     pub bytes: u64,
-    /// How many more files there may be.
+    /// Free inodes.
     pub files: u64,
 }
 
 impl Free {
-    /// Whether there is at least as much of both as there.
+    /// Whether both bytes and inodes are at least those of `other`.
     #[must_use]
     pub fn covers(self, other: Self) -> bool {
         self.bytes >= other.bytes && self.files >= other.files
     }
 
-    /// The lesser of each.
+    /// The minimum of each field.
     #[must_use]
     pub fn least(self, other: Self) -> Self {
         Self {
@@ -74,18 +72,18 @@ impl Free {
     }
 }
 
-/// What a member needs of its disk.
+/// The disk space that a member requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Needs {
-    /// Space that is set aside, in bytes.
+    /// The size of the reserve.
     pub reserve_bytes: u64,
-    /// What has to be free beside the reserve.
+    /// The minimum free space, in addition to the reserve.
     pub free: Free,
 }
 
 impl Needs {
-    /// When to look again at a disk with so many bytes free: before it can be short. Small disks are full sooner, so they
-    /// are looked at more often while they fill up.
+    /// A polling interval shorter than the disk needs to run low. Small disks are polled faster while they
+    /// fill up.
     #[must_use]
     pub fn pause(self, free_bytes: u64, is_filling: bool) -> Duration {
         let spare_bytes = free_bytes.saturating_sub(self.free.bytes);
@@ -97,7 +95,7 @@ impl Needs {
         Duration::from_millis(milliseconds).clamp(least, LOOK_PAUSE_MAX)
     }
 
-    /// On a disk of this size, for a member that stores so many bytes.
+    /// The requirements for a disk of total size `disk`.
     #[must_use]
     pub fn new(disk: Free, stored_bytes: u64) -> Self {
         let grown = stored_bytes
@@ -112,10 +110,10 @@ impl Needs {
         }
     }
 
-    /// What has to be free before a disk that was short is used again.
+    /// The free space at which a low disk counts as recovered.
     #[must_use]
     pub fn ample(self) -> Free {
-        // A little more, so that what is free behind the reserve is not the bound itself.
+        // The margin keeps the disk above the minimum after the reserve is allocated.
         Free {
             bytes: self.reserve_bytes + self.free.bytes + self.free.bytes / AGAIN_PART,
             files: self.free.files + self.free.files / AGAIN_PART,
@@ -130,27 +128,27 @@ impl Needs {
     }
 }
 
-/// Free space below which a disk of this size is short.
+/// The minimum free space for a disk of this size.
 #[must_use]
 pub fn free_bytes_min(total_bytes: u64) -> u64 {
     FREE_BYTES_MIN.min(total_bytes / FREE_PART)
 }
 
-/// A state that comes from elsewhere does not fit. Nothing of the own state is touched by that.
+/// A received snapshot does not fit on the disk. The current state is unaffected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "no room for the state: {free_bytes} bytes of the disk are free, of which {kept_bytes} are for the log and for what makes room; \
+    "not enough disk space for the snapshot: {free_bytes} bytes are free, and {kept_bytes} must stay free for the WAL and compaction; \
      enlarge the disk or give the member another one"
 )]
 pub struct NoSpace {
-    /// What is free.
+    /// Bytes currently free.
     pub free_bytes: u64,
-    /// What stays free.
+    /// Bytes that must stay free.
     pub kept_bytes: u64,
 }
 
-/// Whether a state that comes from elsewhere may take so many bytes more: the disk must not become short by it, as that
-/// would refuse writes in the whole cluster for the sake of one member that is of no use yet.
+/// Checks that `bytes` more of a snapshot fit without making the disk low, which would block writes in the
+/// whole cluster.
 ///
 /// # Errors
 ///
@@ -167,29 +165,29 @@ pub fn room(disk: vfs::DiskSpace, bytes: u64) -> Result<(), NoSpace> {
     Ok(())
 }
 
-/// What is to be done with the reserve.
+/// A change to the reserve that the shell must make.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Take so many bytes, in place of those that are held.
+    /// Resize the reserve to this many bytes.
     Reserve(u64),
-    /// Give it back to the disk.
+    /// Free the reserve.
     Release,
 }
 
-/// Decides; see the module.
+/// Tracks free space and manages the reserve; see the module documentation.
 ///
-/// Invariant: while the disk is short there is no reserve.
+/// Invariant: there is no reserve while the disk is low.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskSpace {
-    /// Bytes that are held; 1 for a reserve of an earlier run, whose size nobody knows.
+    /// 1 for a reserve of unknown size left by an earlier run.
     reserve_bytes: Option<u64>,
     is_short: bool,
-    /// The most that was free since the disk was cleaned last, while it is tight.
+    /// Peak free bytes since the last cleanup; `None` unless the disk is tight.
     free_since_cleaning: Option<u64>,
 }
 
 impl DiskSpace {
-    /// Before the first look. `is_reserved`: an earlier run has left its reserve.
+    /// `is_reserved` says whether an earlier run left a reserve.
     #[must_use]
     pub fn new(is_reserved: bool) -> Self {
         Self {
@@ -198,13 +196,13 @@ impl DiskSpace {
         }
     }
 
-    /// Whether costly requests are refused.
+    /// Whether requests that add data are rejected.
     #[must_use]
     pub fn is_short(self) -> bool {
         self.is_short
     }
 
-    /// Whether files are removed that are kept only while there is enough space.
+    /// Whether optional files should be removed.
     #[must_use]
     pub fn is_tight(self) -> bool {
         self.is_short || self.free_since_cleaning.is_some()
@@ -216,14 +214,14 @@ impl DiskSpace {
         self.reserve_bytes.unwrap_or(0)
     }
 
-    /// The disk has so much free, the reserve not counted. Says what is to be done, if anything.
+    /// Handles a measurement of free space, not counting the reserve.
     pub fn look(&mut self, free: Free, needs: Needs) -> Option<Step> {
         if !free.covers(needs.free) {
             self.is_short = true;
             return self.reserve_bytes.take().map(|_| Step::Release);
         }
         let held = self.reserve_bytes.unwrap_or(0);
-        // It grows in few steps.
+        // Grow only by doubling.
         let is_enough = self.reserve_bytes.is_some()
             && (needs.reserve_bytes < 2 * held || needs.reserve_bytes == held);
         let with_held = Free {
@@ -238,16 +236,15 @@ impl DiskSpace {
         Some(Step::Reserve(needs.reserve_bytes))
     }
 
-    /// Whether the disk gave the reserve; somebody else may have been faster.
-    pub fn took(&mut self, is_taken: bool) {
-        if !is_taken {
+    /// Reports whether allocating the reserve succeeded. Another process may have used the space first.
+    pub fn took(&mut self, succeeded: bool) {
+        if !succeeded {
             self.reserve_bytes = None;
         }
-        self.is_short = !is_taken;
+        self.is_short = !succeeded;
     }
 
-    /// Whether a checkpoint should be made and files removed that nobody needs, because the disk is tight and was filled
-    /// further.
+    /// Whether to take a checkpoint and remove optional files, because a tight disk has filled further.
     pub fn is_cleaning_due(&mut self, free: Free, needs: Needs) -> bool {
         if !needs.is_tight(free) {
             self.free_since_cleaning = None;
@@ -281,10 +278,10 @@ mod tests {
         }
     }
 
-    /// A disk of which others fill or free a part before each look.
+    /// Free space starts at `start` MiB and changes by the given amount before each poll.
     fn run(start: u64, changes: &[i64]) -> Vec<(Option<Step>, bool)> {
         let (mut left, mut space) = (free(start), DiskSpace::new(false));
-        let look = |change: &i64| {
+        let poll = |change: &i64| {
             left.bytes = left.bytes.saturating_add_signed(change * MIB as i64);
             let step = space.look(left, NEEDS);
             match step {
@@ -294,30 +291,30 @@ mod tests {
             }
             (step, space.is_short())
         };
-        changes.iter().map(look).collect()
+        changes.iter().map(poll).collect()
     }
 
     #[test]
     fn the_reserve_is_given_up_when_the_disk_is_short_and_taken_again_when_it_is_not() {
         let reserve = Some(Step::Reserve(128 * MIB));
-        let wanted = [
+        let expected = [
             (reserve, false),
             (None, false),
-            // 95 MiB are free, and then those of the reserve.
+            // 95 MiB are free before the release.
             (Some(Step::Release), true),
             (None, true),
             // 235 MiB are not enough.
             (None, true),
             (reserve, false),
         ];
-        assert_eq!(run(1000, &[0, -700, -77, -20, 32, 1]), wanted);
+        assert_eq!(run(1000, &[0, -700, -77, -20, 32, 1]), expected);
     }
 
     #[test]
     fn what_is_left_of_a_reserve_that_was_given_up_runs_out_quietly() {
-        let looks = run(1000, &[0, -850, -100, -50]);
-        assert_eq!(looks[1], (Some(Step::Release), true));
-        assert_eq!(looks[2..], [(None, true), (None, true)]);
+        let polls = run(1000, &[0, -850, -100, -50]);
+        assert_eq!(polls[1], (Some(Step::Release), true));
+        assert_eq!(polls[2..], [(None, true), (None, true)]);
     }
 
     #[test]
@@ -328,7 +325,7 @@ mod tests {
         assert!(restarted.is_short());
         let mut between = DiskSpace::new(false);
         assert_eq!(between.look(free(100), NEEDS), None);
-        assert!(!between.is_short(), "there is room, if none for a reserve");
+        assert!(!between.is_short(), "enough free space, though not for a reserve");
     }
 
     #[test]
@@ -367,12 +364,12 @@ mod tests {
                 taken.push((stored, step));
             }
         }
-        let wanted = [(0, 32), (8, 64), (24, 128), (56, 256)];
+        let expected = [(0, 32), (8, 64), (24, 128), (56, 256)];
         assert_eq!(
             taken,
-            wanted.map(|(stored, reserve)| (stored, Step::Reserve(reserve * MIB)))
+            expected.map(|(stored, reserve)| (stored, Step::Reserve(reserve * MIB)))
         );
-        // Nothing is given up because there is no space to grow.
+        // The reserve is kept if there is no space to grow it.
         let needs = Needs::new(free(1 << 20), 0);
         let mut space = DiskSpace::new(false);
         space.look(free(1000), needs);
@@ -384,19 +381,19 @@ mod tests {
     #[test]
     fn tight_disk_is_cleaned_whenever_it_was_filled_further() {
         let mut space = DiskSpace::default();
-        let looks = [500, 191, 180, 168, 167, 150, 300, 191, 190, 180, 166];
-        let due = looks.map(|left| space.is_cleaning_due(free(left), NEEDS));
-        let wanted = [1, 4, 7, 10];
-        let wanted: [bool; 11] = std::array::from_fn(|at| wanted.contains(&at));
-        assert_eq!(due, wanted);
+        let polls = [500, 191, 180, 168, 167, 150, 300, 191, 190, 180, 166];
+        let due = polls.map(|left| space.is_cleaning_due(free(left), NEEDS));
+        let expected = [1, 4, 7, 10];
+        let expected: [bool; 11] = std::array::from_fn(|at| expected.contains(&at));
+        assert_eq!(due, expected);
         assert!(space.is_tight() && !space.is_short());
     }
 
     #[test]
     fn a_disk_with_much_room_is_looked_at_less_often() {
         let milliseconds = |free: u64| NEEDS.pause(free, true).as_millis();
-        let looks = [0, 96 * MIB, 900 * MIB, 4 << 30, 9 << 30, u64::MAX].map(milliseconds);
-        assert_eq!(looks, [50, 50, 50, 244, 500, 500]);
+        let intervals = [0, 96 * MIB, 900 * MIB, 4 << 30, 9 << 30, u64::MAX].map(milliseconds);
+        assert_eq!(intervals, [50, 50, 50, 244, 500, 500]);
         let small = Needs::new(free(96), 0);
         let pauses = [true, false].map(|is_filling| small.pause(30 * MIB, is_filling));
         assert_eq!(pauses.map(|pause| pause.as_micros()), [12_500, 50_000]);

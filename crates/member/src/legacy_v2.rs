@@ -30,17 +30,17 @@ pub(crate) enum V2Effect {
 }
 
 impl V2Effect {
-    /// `roster` has the members before the entry.
-    pub(crate) fn of(entry: &Entry, roster: &Roster) -> Option<Self> {
+    /// `membership` is the state before the entry.
+    pub(crate) fn of(entry: &Entry, membership: &Roster) -> Option<Self> {
         if entry.r#type() == EntryType::EntryConfChange {
             let change = Change::from_wire(&ConfChange::decode(entry.data()).ok()?).ok()?;
-            roster.check(&change).ok()?;
+            membership.check(&change).ok()?;
             // A removal deletes one record and creates another.
             return Some(Self::Skip(
                 1 + u64::from(matches!(change, Change::Remove(_))),
             ));
         }
-        let publish = |id| roster.member(MemberId(id)).map(|_| Self::Skip(1));
+        let publish = |id| membership.member(MemberId(id)).map(|_| Self::Skip(1));
         let write = match InternalRaftRequest::decode(entry.data.clone()?) {
             Ok(request) => match request.payload? {
                 Payload::ClusterMemberAttrSet(request) => return publish(request.member_id),

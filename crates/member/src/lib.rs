@@ -1,4 +1,4 @@
-//! One member of a cluster as deterministic machines.
+//! A cluster member as a set of deterministic state machines.
 //!
 //! [`core::Core`] holds them and the queues between them.
 

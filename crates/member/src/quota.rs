@@ -1,12 +1,11 @@
-//! How much a member may store, and what a request adds.
+//! The storage quota, and the cost of requests.
 //!
-//! The quota is decided where a request is proposed: the proposer compares its own logical size
-//! and the cost of the request with its quota, refuses, and proposes a `NOSPACE` alarm for
-//! itself. From that entry on every member refuses costly requests, whatever its own size: what
-//! is applied never depends on a member's size or configuration.
+//! Only the proposing member checks the quota. If its logical size plus the request's cost reaches it, the
+//! member rejects the request and proposes a `NOSPACE` alarm. From that entry on, every member rejects
+//! requests that add data, so apply never depends on local size or configuration.
 //!
-//! The reported size falls only when somebody defragments, as in etcd. [`Recovery`] does so where a full store has
-//! space again, and clears the alarm.
+//! As in etcd, the reported size shrinks only on defragmentation. [`Recovery`] defragments and clears the
+//! alarm automatically once enough space is free.
 //!
 //! Source: etcd v3.7.1 server/storage/quota.go.
 
@@ -23,24 +22,24 @@ use crate::request_error::RequestError;
 
 /// The quota when none is configured, in bytes.
 pub const QUOTA_BYTES_DEFAULT: u64 = 2 * 1024 * 1024 * 1024;
-/// The largest quota that is suggested, in bytes; above it a start warns.
+/// A larger quota causes a warning at startup.
 pub const QUOTA_BYTES_SUGGESTED_MAX: u64 = 8 * 1024 * 1024 * 1024;
-/// What a put is reckoned to cost beside key and value, in bytes.
+/// The estimated cost of a put, in addition to its key and value.
 pub const PUT_OVERHEAD_BYTES: u64 = 256;
-/// What a lease is reckoned to cost, in bytes.
+/// The estimated cost of a lease.
 pub const LEASE_GRANT_BYTES: u64 = 64;
 
 /// A bound on the logical bytes a member stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Quota {
-    /// Nothing is refused.
+    /// No limit.
     Unlimited,
-    /// Requests that cost something are refused at this many bytes.
+    /// Requests that add data are rejected at this size.
     Bytes(u64),
 }
 
 impl Quota {
-    /// From the flag's number: 0 means the default, a negative number no bound.
+    /// Interprets `--quota-backend-bytes`: 0 is the default, and a negative value is unlimited.
     pub fn from_flag(bytes: i64) -> Self {
         match u64::try_from(bytes) {
             Ok(0) => Self::Bytes(QUOTA_BYTES_DEFAULT),
@@ -49,7 +48,7 @@ impl Quota {
         }
     }
 
-    /// The number that the status call shows; -1 when nothing is bounded.
+    /// The value for status responses; -1 if unlimited.
     pub fn shown(self) -> i64 {
         match self {
             Self::Unlimited => -1,
@@ -58,8 +57,7 @@ impl Quota {
     }
 }
 
-/// Decides at the proposer whether a request of this cost fits beside `stored_bytes`, the total
-/// logical size of the store. A request that costs nothing always fits.
+/// Checks that a request fits in the quota, given the store's logical size. Requests with no cost always fit.
 ///
 /// # Errors
 /// `NoSpace`; the caller then proposes [`alarm`].
@@ -74,7 +72,7 @@ pub fn check(stored_bytes: u64, quota: Quota, cost_bytes: u64) -> Result<(), Req
     }
 }
 
-/// The alarm that a member whose quota is used up raises for itself.
+/// The request that raises a member's `NOSPACE` alarm.
 pub fn alarm(member: MemberId) -> AlarmRequest {
     AlarmRequest {
         action: alarm_request::AlarmAction::Activate as i32,
@@ -83,7 +81,7 @@ pub fn alarm(member: MemberId) -> AlarmRequest {
     }
 }
 
-/// The cost of a request in bytes; 0 for one that may always pass.
+/// The cost of a request in bytes; 0 if it adds no data.
 pub fn cost(request: &Payload) -> u64 {
     match request {
         Payload::Put(put) => put_cost(put),
@@ -98,7 +96,7 @@ pub fn put_cost(put: &PutRequest) -> u64 {
     PUT_OVERHEAD_BYTES + put.key.len() as u64 + put.value.len() as u64
 }
 
-/// The cost of a transaction in bytes: its dearer branch, nested transactions included.
+/// The cost of the more expensive branch, including nested transactions.
 pub fn txn_cost(txn: &TxnRequest) -> u64 {
     fn branch(ops: &[RequestOp]) -> u64 {
         ops.iter()
@@ -112,7 +110,7 @@ pub fn txn_cost(txn: &TxnRequest) -> u64 {
     branch(&txn.success).max(branch(&txn.failure))
 }
 
-/// Takes back the alarm that [`alarm`] raises.
+/// The request that clears a member's `NOSPACE` alarm.
 pub fn end_of_alarm(member: MemberId) -> AlarmRequest {
     AlarmRequest {
         action: alarm_request::AlarmAction::Deactivate as i32,
@@ -120,23 +118,23 @@ pub fn end_of_alarm(member: MemberId) -> AlarmRequest {
     }
 }
 
-/// A store is no longer full when it uses at most this part of its quota, in percent.
+/// A store has recovered when it uses at most this percentage of its quota.
 pub const RECOVERED_PERCENT: u64 = 90;
-/// How long a store must not be full before its alarm is cleared. Scripts for etcd that compact, defragment and disarm in
-/// one go are done by then and have seen what etcd shows.
+/// How long usage must stay low before the alarm is cleared. Long enough for etcd scripts that compact,
+/// defragment and disarm to see the behavior they expect.
 pub const RECOVERY_DELAY: Duration = Duration::from_secs(10);
-/// The same for the reported size of members that have raised no alarm. They come first: otherwise a put through one of
-/// them would raise the next alarm.
+/// The delay before members without an alarm defragment. They go first, or a put through one of them would
+/// raise a new alarm.
 pub const SHRINK_DELAY: Duration = Duration::from_secs(8);
 
-/// What [`Recovery`] has to know of a member at one moment.
+/// A member's current storage usage and alarms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Usage {
     /// The quota of this member.
     pub quota: Quota,
     /// The reported size, in bytes.
     pub total_bytes: u64,
-    /// What of it is in use, in bytes.
+    /// The size in use, in bytes.
     pub in_use_bytes: u64,
     /// Whether this member has a `NOSPACE` alarm.
     pub has_alarm: bool,
@@ -147,7 +145,7 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// Whether so many bytes are at most [`RECOVERED_PERCENT`] of the quota.
+    /// Whether `bytes` is at most [`RECOVERED_PERCENT`] of the quota.
     fn is_within_quota(&self, bytes: u64) -> bool {
         match self.quota {
             Quota::Unlimited => true,
@@ -158,31 +156,31 @@ impl Usage {
     }
 }
 
-/// What a member does about a store that was full.
+/// An automatic step to recover from a full store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remedy {
-    /// Defragment: let the reported size follow what is in use.
+    /// Defragment, which shrinks the reported size to the size in use.
     Shrink,
-    /// The same, and then propose [`end_of_alarm`].
+    /// Defragment, then propose [`end_of_alarm`].
     ShrinkAndDisarm,
 }
 
 /// Makes a full store writable again once deletes and compactions have freed enough, without `defrag` and
 /// `alarm disarm`.
 ///
-/// A member clears only the `NOSPACE` alarm that it has raised itself, and only when the cause is gone: its disk was short
-/// and is not any more, or space was freed that only a defragmentation returns. So the alarm after a single put that is too
-/// large for a nearly empty store stays, as in etcd.
+/// A member clears only its own `NOSPACE` alarm, and only once the cause is gone: its disk has free space
+/// again, or a defragmentation would reclaim space. So, as in etcd, the alarm from one oversized put into a
+/// nearly empty store stays.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Recovery {
-    /// Since when the remedy is the same.
+    /// The pending action, and since when it has applied.
     since: Option<(Remedy, Moment)>,
-    /// What caused the alarm of this member is known to have ended, or will have when the disk is not short.
+    /// Whether the alarm's cause is gone, or will be once the disk has free space.
     has_cause_ended: bool,
 }
 
 impl Recovery {
-    /// At the start of a member. `was_disk_short`: the last run ended with a disk that was nearly full.
+    /// `was_disk_short` says whether the previous run ended with a nearly full disk.
     #[must_use]
     pub fn new(was_disk_short: bool) -> Self {
         Self {
@@ -191,8 +189,8 @@ impl Recovery {
         }
     }
 
-    /// Looks at the member, again and again; says what to do now, if anything. A remedy that has no effect is due again
-    /// after the same time.
+    /// Returns the action that is due, if any. Call this periodically; an action without effect is repeated
+    /// after the same delay.
     pub fn step(&mut self, now: Moment, usage: &Usage) -> Option<Remedy> {
         let remedy = self.remedy(usage);
         let since = match (self.since, remedy) {
@@ -217,7 +215,6 @@ impl Recovery {
         remedy
     }
 
-    /// What would help if everything stayed as it is.
     fn remedy(&mut self, usage: &Usage) -> Option<Remedy> {
         let has_freed = usage.total_bytes > usage.in_use_bytes;
         if usage.has_alarm || usage.is_disk_short {
@@ -232,8 +229,8 @@ impl Recovery {
             let is_over = self.has_cause_ended && !usage.is_disk_short;
             return is_over.then_some(Remedy::ShrinkAndDisarm);
         }
-        let is_in_the_way = usage.is_alarm_raised || !usage.is_within_quota(usage.total_bytes);
-        (has_freed && is_in_the_way).then_some(Remedy::Shrink)
+        let blocks_writes = usage.is_alarm_raised || !usage.is_within_quota(usage.total_bytes);
+        (has_freed && blocks_writes).then_some(Remedy::Shrink)
     }
 }
 
@@ -281,7 +278,7 @@ mod tests {
         assert!(check(100, Quota::Bytes(400), 299));
         assert!(
             !check(100, Quota::Bytes(400), 300),
-            "the quota itself is not reached"
+            "reaching the quota exactly is rejected"
         );
         assert!(check(1_000, Quota::Bytes(400), 0));
         assert!(check(u64::MAX, Quota::Unlimited, 300));
@@ -308,7 +305,8 @@ mod tests {
         ..FULL
     };
 
-    /// Looks once a second at each of these in turn, for so many seconds, and tells what was done in which second.
+    /// Polls once a second, holding each usage for the given number of seconds. Returns the actions and their
+    /// times.
     fn steps(recovery: Recovery, spans: &[(u64, Usage)]) -> Vec<(u64, Remedy)> {
         let mut recovery = recovery;
         let usages = spans
@@ -323,8 +321,8 @@ mod tests {
             .collect()
     }
 
-    fn check_recovery(spans: &[(u64, Usage)], wanted: &[(u64, Remedy)]) {
-        assert_eq!(steps(Recovery::default(), spans), wanted, "{spans:?}");
+    fn check_recovery(spans: &[(u64, Usage)], expected: &[(u64, Remedy)]) {
+        assert_eq!(steps(Recovery::default(), spans), expected, "{spans:?}");
     }
 
     #[test]
@@ -335,7 +333,7 @@ mod tests {
             ..FULL
         };
         check_recovery(&[(60, not_enough)], &[]);
-        // Use has to stay low all the time.
+        // Usage must stay low for the whole delay.
         check_recovery(&[(9, FREED), (1, FULL), (9, FREED)], &[]);
     }
 
@@ -380,7 +378,7 @@ mod tests {
             ..free
         };
         check_recovery(&[(1, short), (15, unlimited)], &[(11, done)]);
-        // An earlier short disk says nothing about a later alarm.
+        // Low disk space in the past does not explain a later alarm.
         let no_alarm = Usage {
             has_alarm: false,
             is_alarm_raised: false,
@@ -396,7 +394,7 @@ mod tests {
             ..FREED
         };
         check_recovery(&[(9, other)], &[(8, Remedy::Shrink)]);
-        // The alarm was cleared by hand and nobody has defragmented: the next put would raise it again.
+        // The alarm was cleared manually without defragmenting, so the next put would raise it again.
         let disarmed = Usage {
             is_alarm_raised: false,
             ..other

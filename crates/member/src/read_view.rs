@@ -24,7 +24,7 @@ pub struct ReadView {
 }
 
 impl ReadView {
-    /// The v2 data of etcd 3.4 or 3.5, unless the keys have it by now.
+    /// The v2 data from etcd 3.4 or 3.5, unless it has been imported.
     pub fn unimported_v2(&self) -> Option<&Arc<LegacyStore>> {
         self.cluster
             .legacy_v2
@@ -40,7 +40,7 @@ pub struct ClusterState {
     pub roster: Roster,
     /// The active alarms.
     pub alarms: Alarms,
-    /// The version that all members speak; `None` until the leader has set it.
+    /// The cluster version; `None` until the leader has set it.
     pub version: Option<Version>,
     /// The running downgrade, if any.
     pub downgrade: Downgrade,

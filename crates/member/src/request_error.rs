@@ -1,8 +1,7 @@
-//! Errors that answer a request.
+//! Errors returned for requests.
 //!
-//! There is one variant for each row of etcd's table of errors that this member can return. It names
-//! the case and carries its numbers. The server has one table that maps variants to gRPC codes and to
-//! etcd's texts; the texts here appear in logs only.
+//! There is one variant per etcd error that a member can return. The runtime maps them to gRPC codes and
+//! etcd's messages; the messages here appear only in logs.
 //!
 //! Errors of applied entries are part of the replicated result: every member computes the same one.
 
@@ -20,10 +19,10 @@ pub enum RequestError {
     #[error("key not found")]
     KeyNotFound,
     /// The request has both a value and `ignore_value`.
-    #[error("value given although it is to be kept")]
+    #[error("value provided together with ignore_value")]
     ValueProvided,
     /// The request has both a lease and `ignore_lease`.
-    #[error("lease given although it is to be kept")]
+    #[error("lease provided together with ignore_lease")]
     LeaseProvided,
     /// A transaction has too many operations or is nested too deeply.
     #[error("too many operations in a transaction")]
@@ -67,10 +66,10 @@ pub enum RequestError {
     #[error("lease already exists")]
     LeaseExist,
     /// The requested TTL is above the maximum.
-    #[error("lease lifetime is too large")]
+    #[error("lease TTL is too large")]
     LeaseTtlTooLarge,
-    /// This member does not count down the leases.
-    #[error("not the leader that counts leases down")]
+    /// This member is not the leader, which tracks lease expiry.
+    #[error("lease request reached a member that is not the leader")]
     NotPrimary,
     /// The watch was canceled.
     #[error("watch canceled")]
@@ -91,7 +90,7 @@ pub enum RequestError {
     #[error("member not found")]
     MemberNotFound,
     /// The member to promote is not a learner.
-    #[error("member is no learner")]
+    #[error("member is not a learner")]
     MemberNotLearner,
     /// The learner has not caught up with the leader.
     #[error("learner is not ready")]
@@ -208,10 +207,10 @@ pub enum RequestError {
     #[error("bad leader transferee")]
     BadLeaderTransferee,
     /// The downgrade target is not a version.
-    #[error("downgrade target is no version")]
+    #[error("downgrade target is not a valid version")]
     WrongDowngradeVersionFormat,
     /// The downgrade target is not the previous minor version.
-    #[error("downgrade target is not one minor below")]
+    #[error("downgrade target is not the previous minor version")]
     InvalidDowngradeTargetVersion,
     /// The cluster has not decided on its version yet.
     #[error("cluster version is not known")]

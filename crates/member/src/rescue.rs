@@ -1,19 +1,17 @@
-//! A member goes on alone: its data is saved when the others are lost for good (`--force-new-cluster`).
+//! Implements `--force-new-cluster`: turns a surviving member into a single-member cluster.
 //!
-//! # Theory
+//! # Overview
 //!
-//! A follower learns that an entry is committed from the next message of its leader. So the last entries in its log may
-//! have been acknowledged to clients although the log does not say that they are committed, and nobody is left who could
-//! tell. The whole log is kept and counts as committed: to carry out a write whose client had no answer is allowed, to lose
-//! one that was acknowledged is not. If the others agreed on different entries there, those are lost with them either way.
-//! etcd drops the entries instead. Only a removal of this member that is not known to be committed is dropped, with what
-//! follows it: no member would be left.
+//! A follower learns of commits late, so its last entries may have been acknowledged to clients without being
+//! marked committed. Unlike etcd, we therefore treat the whole log as committed: applying an unacknowledged
+//! write is allowed, losing an acknowledged one is not. If the others committed different entries, those are
+//! lost either way. The one exception is an uncommitted removal of this member, which is dropped with all
+//! later entries.
 //!
-//! Behind the log comes one change of the membership for each other member, as if it had been agreed on: the member comes
-//! out as the only voter, under its old id, in the cluster with the old id.
+//! A committed removal is then appended for every other member. The member and cluster IDs stay the same.
 //!
-//! The changes, and the commit index that covers them, are one group of the log. A crash leaves all of them or, when
-//! the group was torn, none: then the flag does the same once more.
+//! The removals and their commit index are written as one WAL group, so a crash keeps all or none of them,
+//! and restarting with the flag is safe.
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/bootstrap.go` (`bootstrapWALFromSnapshot`), `server/storage/util.go`
 //! (`CreateConfigChangeEnts`).
@@ -25,18 +23,18 @@ use prost::Message as _;
 
 use crate::cluster::{Change, Member, Roster};
 
-/// Why a member cannot go on alone. Nothing was changed.
+/// Reasons a member cannot force a new cluster. Nothing is changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RescueError {
-    /// It has no vote of its own, so nobody would lead.
+    /// The member is a learner, so it could not become the leader.
     #[error(
-        "member {0} is a learner and cannot go on alone; force a new cluster with the data of a voter, \
+        "member {0} is a learner and cannot form a single-member cluster; force a new cluster with the data of a voter, \
          or restore a snapshot of this one"
     )]
     Learner(MemberId),
-    /// The cluster, as far as this member knows, goes on without it.
+    /// The member is not in its own membership list.
     #[error(
-        "member {0} is no member of the cluster in its data and cannot go on alone; force a new cluster with the data \
+        "member {0} is not in the member list stored in its data directory; force a new cluster with the data \
          of another member, or restore a snapshot of this one"
     )]
     Stranger(MemberId),
@@ -45,52 +43,52 @@ pub enum RescueError {
     Change(u64, String),
 }
 
-/// What it takes for a member to go on alone.
+/// The log changes that turn a member into a single-member cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Rescue {
-    /// What comes behind the recovered entries, to be made durable at once; empty when nobody else is there.
+    /// The removals to append atomically; empty if there are no other members.
     pub changes: Vec<Entry>,
-    /// How many entries were dropped: the removal of this member and what follows, none of it known to be committed.
+    /// Number of entries dropped, starting at an uncommitted removal of this member.
     pub discarded: usize,
     /// How many entries were kept that were not known to be committed.
     pub adopted: usize,
-    /// Who leaves, ascending.
+    /// The removed members, by ascending ID.
     pub removed: Vec<MemberId>,
 }
 
-/// Makes all of a recovered log count as committed and says how `this` becomes the only member. `roster` stands at the
-/// snapshot of the log.
+/// Marks the recovered log as committed and plans the removal of all other members. `membership` is the state
+/// at the log's snapshot record.
 ///
 /// # Errors
 /// See [`RescueError`].
 pub fn go_alone(
-    this: MemberId,
-    roster: &Roster,
+    local_id: MemberId,
+    membership: &Roster,
     recovered: &mut Recovered,
 ) -> Result<Rescue, RescueError> {
-    let mut roster = roster.clone();
-    let known = recovered.hard_state.commit();
+    let mut membership = membership.clone();
+    let known_commit = recovered.hard_state.commit();
     let mut kept = 0;
     for entry in &recovered.entries {
-        let change = change_in(entry, &roster)?;
-        if entry.index() > known && change == Some(Change::Remove(this)) {
+        let change = change_in(entry, &membership)?;
+        if entry.index() > known_commit && change == Some(Change::Remove(local_id)) {
             break;
         }
         if let Some(change) = change {
-            roster.apply(change);
+            membership.apply(change);
         }
         kept += 1;
     }
-    match roster.member(this) {
+    match membership.member(local_id) {
         Some(member) if !member.is_learner => {}
-        Some(_) => return Err(RescueError::Learner(this)),
-        None => return Err(RescueError::Stranger(this)),
+        Some(_) => return Err(RescueError::Learner(local_id)),
+        None => return Err(RescueError::Stranger(local_id)),
     }
     let discarded = recovered.entries.len() - kept;
     recovered.entries.truncate(kept);
     let commit = recovered.snapshot.index() + kept as u64;
     recovered.hard_state.commit = Some(commit);
-    let others = roster.members().map(Member::id).filter(|id| *id != this);
+    let others = membership.members().map(Member::id).filter(|id| *id != local_id);
     let removed: Vec<MemberId> = others.collect();
     let term = recovered.hard_state.term();
     let changes = (commit + 1..).zip(&removed).map(|(index, id)| Entry {
@@ -99,7 +97,7 @@ pub fn go_alone(
         index: Some(index),
         data: Some(
             Change::Remove(*id)
-                .to_wire(0, &roster)
+                .to_wire(0, &membership)
                 .encode_to_vec()
                 .into(),
         ),
@@ -107,20 +105,20 @@ pub fn go_alone(
     Ok(Rescue {
         changes: changes.collect(),
         discarded,
-        adopted: usize::try_from(commit.saturating_sub(known)).unwrap_or(usize::MAX),
+        adopted: usize::try_from(commit.saturating_sub(known_commit)).unwrap_or(usize::MAX),
         removed,
     })
 }
 
-/// The change of the membership that apply will make of an entry.
-fn change_in(entry: &Entry, roster: &Roster) -> Result<Option<Change>, RescueError> {
+/// Returns `None` unless the entry is a membership change that apply would accept.
+fn change_in(entry: &Entry, membership: &Roster) -> Result<Option<Change>, RescueError> {
     if entry.r#type() != EntryType::EntryConfChange {
         return Ok(None);
     }
     let unreadable = |reason: String| RescueError::Change(entry.index(), reason);
     let change = ConfChange::decode(entry.data()).map_err(|error| unreadable(error.to_string()))?;
     let change = Change::from_wire(&change).map_err(|error| unreadable(error.to_string()))?;
-    Ok(roster.check(&change).is_ok().then_some(change))
+    Ok(membership.check(&change).is_ok().then_some(change))
 }
 
 #[cfg(test)]
@@ -140,15 +138,15 @@ mod tests {
     }
 
     fn roster(voters: &[u64], learners: &[u64]) -> Roster {
-        let mut roster = Roster::new();
+        let mut membership = Roster::new();
         let voters = voters.iter().map(|id| member(*id, false));
         for member in voters.chain(learners.iter().map(|id| member(*id, true))) {
-            roster.apply(Change::Add(member));
+            membership.apply(Change::Add(member));
         }
-        roster
+        membership
     }
 
-    /// A log behind a snapshot at index 10, whose entries are changes of the membership or ordinary ones.
+    /// A log after a snapshot at index 10. `None` stands for a normal entry.
     fn recovered(entries: &[Option<Change>], commit: u64) -> Recovered {
         let entry = |(index, change): (u64, &Option<Change>)| {
             let change = change.as_ref();
@@ -183,28 +181,27 @@ mod tests {
         }
     }
 
-    /// The entries kept, those of them not known to be committed, those dropped, and who leaves.
     fn check(
-        roster: &Roster,
+        membership: &Roster,
         entries: &[Option<Change>],
         commit: u64,
         (kept, adopted, discarded, removed): (usize, usize, usize, &[u64]),
     ) {
         let mut log = recovered(entries, commit);
-        let rescue = go_alone(THIS, roster, &mut log).expect("a voter");
-        assert_eq!((log.entries.len(), rescue.discarded), (kept, discarded));
-        assert_eq!(rescue.adopted, adopted);
-        let ids: Vec<u64> = rescue.removed.iter().map(|id| id.0).collect();
+        let plan = go_alone(THIS, membership, &mut log).expect("a voter");
+        assert_eq!((log.entries.len(), plan.discarded), (kept, discarded));
+        assert_eq!(plan.adopted, adopted);
+        let ids: Vec<u64> = plan.removed.iter().map(|id| id.0).collect();
         assert_eq!(ids, removed);
         let end = 10 + kept as u64;
         assert_eq!(log.hard_state.commit(), end);
-        for (place, change) in rescue.changes.iter().enumerate() {
-            assert_eq!((change.index(), change.term()), (end + 1 + place as u64, 4));
+        for (position, change) in plan.changes.iter().enumerate() {
+            assert_eq!((change.index(), change.term()), (end + 1 + position as u64, 4));
             let wire = ConfChange::decode(change.data()).expect("a change");
-            let left = Change::from_wire(&wire).expect("a change");
-            assert_eq!(left, Change::Remove(rescue.removed[place]));
+            let decoded = Change::from_wire(&wire).expect("a change");
+            assert_eq!(decoded, Change::Remove(plan.removed[position]));
         }
-        assert_eq!(rescue.changes.len(), removed.len());
+        assert_eq!(plan.changes.len(), removed.len());
     }
 
     #[test]
@@ -213,12 +210,12 @@ mod tests {
         check(&three, &[], 10, (0, 0, 0, &[1, 3]));
         check(&three, &[None, None, None], 12, (3, 1, 0, &[1, 3]));
         check(&three, &[None, None, None], 10, (3, 3, 0, &[1, 3]));
-        // Changes of the membership count, committed or not.
+        // Membership changes take effect even if uncommitted.
         let remove = Some(Change::Remove(MemberId(1)));
         let add = Some(Change::Add(member(4, true)));
         let both = [remove, add, None];
         check(&three, &both, 11, (3, 2, 0, &[3, 4]));
-        // One that apply refuses changes nothing.
+        // An invalid change has no effect.
         let again = Some(Change::Add(member(3, true)));
         check(&three, &[again], 11, (1, 0, 0, &[1, 3]));
     }
@@ -251,9 +248,9 @@ mod tests {
 
     #[test]
     fn who_has_no_vote_is_refused() {
-        let refused = |roster: &Roster| {
+        let refused = |membership: &Roster| {
             let mut log = recovered(&[], 10);
-            go_alone(THIS, roster, &mut log).expect_err("no vote")
+            go_alone(THIS, membership, &mut log).expect_err("no vote")
         };
         assert_eq!(refused(&roster(&[1], &[2])), RescueError::Learner(THIS));
         assert_eq!(refused(&roster(&[1], &[])), RescueError::Stranger(THIS));

@@ -1,24 +1,21 @@
-//! Lists that every batch or request needs for a moment, in the same memory each time.
+//! Reusable allocations for per-batch and per-request lists.
 
 use kvorum_proto::etcdserverpb::TxnRequest;
 use prost::Message as _;
 
-/// Memory of a list that stays between two batches, in bytes. One that a burst has made longer is freed.
+/// Larger allocations, left by a burst, are freed instead of reused.
 const SPARE_BYTES_MAX: usize = 512 << 10;
 
-/// An empty list with the room that it had before.
-///
-/// Invariant: it is empty and has at most [`SPARE_BYTES_MAX`] of room.
+/// Holds an empty `Vec` so that its allocation, up to [`SPARE_BYTES_MAX`], can be reused.
 #[derive(Debug)]
 pub(crate) struct Spare<T>(Vec<T>);
 
 impl<T> Spare<T> {
-    /// Takes the list; an empty one without room stays until it is put back.
     pub(crate) fn take(&mut self) -> Vec<T> {
         std::mem::take(&mut self.0)
     }
 
-    /// Keeps a list that is worked off, and drops what is left in it.
+    /// Clears the list and keeps its allocation unless it is too large.
     pub(crate) fn put_back(&mut self, mut list: Vec<T>) {
         list.clear();
         if list.capacity() * size_of::<T>() <= SPARE_BYTES_MAX {
@@ -33,20 +30,20 @@ impl<T> Default for Spare<T> {
     }
 }
 
-/// Items of each list of a transaction that room is kept for; few have more. Beyond it the lists are freed.
+/// A transaction with larger lists is freed instead of reused.
 const SPARE_TXN_ITEMS_MAX: usize = 16;
 
-/// An empty transaction whose lists have the room that they had before.
+/// Holds an empty transaction so that the allocations of its lists can be reused.
 #[derive(Debug, Default)]
 pub struct SpareTxn(TxnRequest);
 
 impl SpareTxn {
-    /// Takes the transaction, to be decoded into; an empty one without room stays until it is put back.
+    /// Returns an empty transaction to decode into.
     pub fn take(&mut self) -> TxnRequest {
         std::mem::take(&mut self.0)
     }
 
-    /// Keeps the lists of a transaction that is carried out or proposed.
+    /// Clears the transaction and keeps its allocations unless they are too large.
     pub fn put_back(&mut self, mut txn: TxnRequest) {
         let operations = txn.success.capacity().max(txn.failure.capacity());
         if operations.max(txn.compare.capacity()) <= SPARE_TXN_ITEMS_MAX {
@@ -67,10 +64,10 @@ mod tests {
         let mut spare = Spare::default();
         let mut list = spare.take();
         list.extend([7_u64; 100]);
-        let place = list.as_ptr();
+        let address = list.as_ptr();
         spare.put_back(list);
         let mut list = spare.take();
-        assert_eq!((list.as_ptr(), list.len()), (place, 0));
+        assert_eq!((list.as_ptr(), list.len()), (address, 0));
         list.reserve(SPARE_BYTES_MAX / size_of::<u64>() + 1);
         spare.put_back(list);
         assert_eq!(spare.take().capacity(), 0);
@@ -81,12 +78,12 @@ mod tests {
         let mut spare = SpareTxn::default();
         let mut txn = spare.take();
         txn.success.push(RequestOp::default());
-        let place = txn.success.as_ptr();
+        let address = txn.success.as_ptr();
         spare.put_back(txn);
         let mut txn = spare.take();
         assert_eq!(
             (txn.success.as_ptr(), &txn),
-            (place, &TxnRequest::default())
+            (address, &TxnRequest::default())
         );
         txn.failure.reserve(SPARE_TXN_ITEMS_MAX + 1);
         spare.put_back(txn);

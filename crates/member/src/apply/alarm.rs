@@ -1,4 +1,4 @@
-//! Alarm requests, and what alarms refuse.
+//! Applies alarm requests and enforces active alarms.
 //!
 //! Source: etcd v3.7.1 server/etcdserver/apply (Alarm, applierV3Capped,
 //! applierV3Corrupt).
@@ -13,11 +13,11 @@ use super::{Effect, RequestError, Response};
 use crate::alarm::Alarms;
 use crate::quota;
 
-/// Says whether an alarm refuses a request.
+/// Checks that no active alarm blocks the request.
 ///
 /// # Errors
-/// `Corrupt` for keys and leases while any member's data are in doubt; `NoSpace` for what would
-/// add data while any member's quota is used up.
+/// `Corrupt` for key and lease requests during a `CORRUPT` alarm; `NoSpace` for requests that add data during
+/// a `NOSPACE` alarm.
 pub fn check(alarms: &Alarms, request: &Payload) -> Result<(), RequestError> {
     let touches_data = matches!(
         request,
@@ -38,15 +38,15 @@ pub fn check(alarms: &Alarms, request: &Payload) -> Result<(), RequestError> {
     Ok(())
 }
 
-/// Lists, raises or clears. Raising an alarm that is on answers with it; clearing one that is off
-/// answers with nothing.
+/// Lists, raises or clears alarms. Raising an active alarm returns it; clearing an inactive one returns an
+/// empty list.
 pub(super) fn execute(
     state: &mut State,
     request: &AlarmRequest,
     effects: &mut Vec<Effect>,
 ) -> Response {
     let (member, kind) = (MemberId(request.member_id), request.alarm);
-    let one = || {
+    let requested_alarm = || {
         vec![AlarmMember {
             member_id: member.0,
             alarm: kind,
@@ -57,11 +57,11 @@ pub(super) fn execute(
         Ok(AlarmAction::Get) => state.cluster().alarms.list(kind),
         Ok(AlarmAction::Activate) if kind != AlarmType::None as i32 => {
             changed = state.cluster_mut().alarms.activate(member, kind);
-            one()
+            requested_alarm()
         }
         Ok(AlarmAction::Deactivate) => {
             changed = state.cluster_mut().alarms.deactivate(member, kind);
-            if changed { one() } else { Vec::new() }
+            if changed { requested_alarm() } else { Vec::new() }
         }
         Ok(AlarmAction::Activate) | Err(_) => Vec::new(),
     };

@@ -1,4 +1,4 @@
-//! The state as checkpoints and snapshots read it, and how it is restored from one.
+//! Gives checkpoints and snapshots access to the replicated state, and restores it from them.
 
 use std::sync::Arc;
 
@@ -18,8 +18,8 @@ use crate::cluster::Roster;
 use crate::lease::Grants;
 
 impl Apply {
-    /// Restores the state of a checkpoint or a snapshot. `store` has its keys, in these files, and
-    /// `imported` everything else. As in etcd, the keys tell which lease they are attached to.
+    /// Restores the state from a checkpoint or snapshot. `store` holds the keys, backed by `files`;
+    /// `imported` holds everything else. As in etcd, lease attachments are rebuilt from the keys.
     pub fn restore(local: Local, imported: Imported, store: Store, files: Vec<Listed>) -> Self {
         let mut apply = Apply::new(local);
         apply.removal.pending = store.is_compacting();
@@ -39,12 +39,12 @@ impl Apply {
         self.files = files;
     }
 
-    /// What this member is.
+    /// This member's identity.
     pub fn local(&self) -> Local {
         self.local
     }
 
-    /// Replaces the members of a state that nobody runs yet.
+    /// Replaces the membership. Only valid before the member starts.
     pub fn correct_members(&mut self, members: Roster) {
         self.state.cluster_mut().roster = members;
     }
@@ -60,17 +60,17 @@ impl Apply {
         metadata.conf_state.unwrap_or_default()
     }
 
-    /// Whether nothing more should be applied until files are written.
+    /// Whether applying should pause until pending segments are written.
     pub fn is_backlogged(&self) -> bool {
         self.state.store.is_backlogged()
     }
 
-    /// The store, to let it write files. Its keys are changed by entries alone.
+    /// For segment maintenance only: keys must change only through log entries.
     pub(crate) fn store_mut(&mut self) -> &mut Store {
         &mut self.state.store
     }
 
-    /// A segment is written: readers let go of what was in memory.
+    /// Publishes a view backed by the new segment, so that the in-memory copy can be freed.
     pub(crate) fn store_written(&mut self, id: SegmentId, segment: Option<Segment>) {
         self.state.store.written(id, segment);
         self.effects

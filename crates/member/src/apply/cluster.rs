@@ -1,4 +1,4 @@
-//! Membership, the version of the cluster, downgrades.
+//! Applies changes to the membership, cluster version and downgrade status.
 //!
 //! Source: etcd v3.7.1 server/etcdserver/apply/backend.go (ClusterVersionSet,
 //! ClusterMemberAttrSet, DowngradeInfoSet), server/etcdserver/server.go (applyConfChange).
@@ -14,12 +14,11 @@ use super::state::State;
 use super::{Effect, Response};
 use crate::cluster::{Change, Downgrade, SERVER_VERSION, Version};
 
-/// Carries a configuration change out, or refuses it; consensus hears of both. `this` is the
-/// member that applies it.
+/// Applies or rejects a configuration change, and notifies consensus either way.
 pub(super) fn conf_change(
     state: &mut State,
     wire: ConfChange,
-    this: MemberId,
+    local_id: MemberId,
     effects: &mut Vec<Effect>,
 ) -> Result<Response, Refused> {
     let index = LogIndex(state.applied.0 + 1);
@@ -32,7 +31,7 @@ pub(super) fn conf_change(
         effects.push(Effect::ConfChanged { index, change });
         return Err(error.into());
     }
-    let removes_this = change == Change::Remove(this);
+    let removes_self = change == Change::Remove(local_id);
     let added = match &change {
         Change::Add(member) => Some(member.to_wire()),
         _ => None,
@@ -41,7 +40,7 @@ pub(super) fn conf_change(
     let change = wire;
     effects.push(Effect::ConfChanged { index, change });
     effects.push(Effect::RosterChanged);
-    if removes_this {
+    if removes_self {
         effects.push(Effect::Removed);
     }
     let members = state.cluster().roster.to_wire();
@@ -51,7 +50,7 @@ pub(super) fn conf_change(
     })
 }
 
-/// A member says how it is called and where clients reach it.
+/// Records a member's name and client URLs.
 pub(super) fn publish(
     state: &mut State,
     request: ClusterMemberAttrSetRequest,
@@ -59,17 +58,16 @@ pub(super) fn publish(
 ) -> Result<Response, Refused> {
     let id = MemberId(request.member_id);
     let attributes = request.member_attributes.unwrap_or_default();
-    let roster = &mut state.cluster_mut().roster;
-    if !roster.publish(id, attributes.name, attributes.client_urls) {
+    let membership = &mut state.cluster_mut().roster;
+    if !membership.publish(id, attributes.name, attributes.client_urls) {
         return Err(Refused::broken(&format_args!(
-            "member {id} publishes itself and is unknown"
+            "cannot set attributes of unknown member {id}"
         )));
     }
     effects.push(Effect::RosterChanged);
     Ok(done(state))
 }
 
-/// The leader decided on the version of the cluster.
 pub(super) fn set_version(
     state: &mut State,
     request: &ClusterVersionSetRequest,
@@ -81,7 +79,7 @@ pub(super) fn set_version(
         .map_err(|error| Refused::broken(&format_args!("cluster version {text:?} is {error}")))?;
     if version.of_cluster() > SERVER_VERSION.of_cluster() {
         return Err(Refused::broken(&format_args!(
-            "the cluster has version {version}, and this member only {SERVER_VERSION}"
+            "cluster version {version} is newer than server version {SERVER_VERSION}"
         )));
     }
     let from = state.cluster_mut().version.replace(version);
@@ -90,7 +88,7 @@ pub(super) fn set_version(
     Ok(done(state))
 }
 
-/// A downgrade begins or ends.
+/// Starts or cancels a downgrade.
 pub(super) fn set_downgrade(state: &mut State, request: DowngradeInfoSetRequest) -> Response {
     state.cluster_mut().downgrade = Downgrade {
         target: request.enabled.then_some(request.ver),
@@ -98,7 +96,7 @@ pub(super) fn set_downgrade(state: &mut State, request: DowngradeInfoSetRequest)
     done(state)
 }
 
-/// The answer to what members propose on their own.
+/// The response to internal proposals.
 pub(super) fn done(state: &State) -> Response {
     Response::Done {
         revision: state.store.current_revision(),

@@ -1,8 +1,7 @@
-//! Compactions: the request, and the removal that follows it.
+//! Applies compaction requests and removes the compacted records.
 //!
-//! A compaction takes effect for every reader when its entry is applied; taking the records out
-//! of memory goes on in bounded steps afterwards. Who asked for a physical compaction is answered
-//! when that is done.
+//! A compaction is visible to readers as soon as its entry is applied. Records are then removed in bounded
+//! steps, and a physical compaction is acknowledged after the last step.
 
 use kvorum_proto::etcdserverpb::CompactionRequest;
 use kvorum_proto::ids::RequestId;
@@ -13,7 +12,7 @@ use super::{Effect, RequestError, Response};
 use kvorum_mvcc::{CompactError, CompactFinished};
 use kvorum_storage::segment::Damage;
 
-/// Puts history up to a revision out of reach.
+/// Makes history before the requested revision unreadable.
 pub(super) fn execute(
     state: &mut State,
     request: &CompactionRequest,
@@ -22,7 +21,7 @@ pub(super) fn execute(
     state
         .store
         .compact(request.revision)
-        .map_err(|refusal| match refusal {
+        .map_err(|error| match error {
             CompactError::Compacted { asked, compacted } => {
                 RequestError::Compacted { asked, compacted }
             }
@@ -39,25 +38,25 @@ pub(super) fn execute(
     })
 }
 
-/// Removals that are not done, and who waits for them.
+/// Tracks the removal of compacted records and the requests that wait for it.
 #[derive(Debug, Default)]
 pub(super) struct Removal {
     /// Whether there is anything to remove.
     pub(super) pending: bool,
-    /// Physical compactions of requests proposed here, revisions ascending.
+    /// Physical compactions proposed by this member, in ascending revision order.
     waiting: Vec<(i64, RequestId, Response)>,
 }
 
 impl Removal {
-    /// Keeps the answer back until everything up to `revision` is removed.
+    /// Defers the response until all records up to `revision` are removed.
     pub(super) fn wait(&mut self, revision: i64, id: RequestId, response: Response) {
         self.waiting.push((revision, id, response));
     }
 
-    /// Does at most one step of `records_max` records.
+    /// Visits at most `records_max` records.
     ///
     /// # Errors
-    /// The damage that the compaction cannot pass.
+    /// If a corrupt segment blocks the compaction.
     pub(super) fn step(
         &mut self,
         state: &mut State,
@@ -73,7 +72,7 @@ impl Removal {
             removed,
             hash,
         } = finished;
-        // Readers of the old view would keep what was removed in memory.
+        // Publish a new view, because the old one keeps the removed records in memory.
         let mut effects = vec![
             Effect::Published(state.read_view()),
             Effect::CompactionFinished {
@@ -89,8 +88,7 @@ impl Removal {
         Ok(effects)
     }
 
-    /// The answers for all who wait: the state was replaced by one that never held what was to be
-    /// removed.
+    /// Releases all deferred responses when a snapshot replaces the state.
     pub(super) fn into_replies(self) -> impl Iterator<Item = Effect> {
         self.waiting.into_iter().map(reply)
     }

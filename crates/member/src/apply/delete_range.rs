@@ -1,4 +1,4 @@
-//! Deletes.
+//! Applies `DeleteRange` requests.
 //!
 //! Source: etcd v3.7.1 server/etcdserver/txn/txn.go (deleteRange).
 
@@ -9,10 +9,10 @@ use super::response::DeleteRange;
 use super::writer::Writer;
 use super::{RequestError, Response};
 
-/// Carries out a delete; deleting nothing is no change.
+/// Deletes a range. If no key matches, the revision does not change.
 ///
 /// # Errors
-/// `Damaged` when a pair that is asked for cannot be read; then nothing is deleted.
+/// `Damaged` if a previous value is requested and unreadable. Nothing is deleted in that case.
 pub(super) fn execute(
     writer: &mut Writer<'_>,
     delete: &DeleteRangeRequest,

@@ -1,4 +1,4 @@
-//! One number for the whole replicated state, to compare members with.
+//! A hash of the whole replicated state, for comparing members.
 
 use std::fmt;
 
@@ -6,8 +6,8 @@ use sha1::{Digest as _, Sha1};
 
 use super::state::State;
 
-/// A hash of the replicated state at one applied entry. Members that applied the same entries
-/// have the same, whatever they have physically removed.
+/// A hash of the replicated state. Equal on members that applied the same entries, regardless of compaction
+/// progress.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Digest([u8; 20]);
 
@@ -24,17 +24,17 @@ impl fmt::Debug for Digest {
 }
 
 impl State {
-    /// Hashes the state. Looks at everything.
+    /// Hashes the state in a full scan.
     pub(super) fn digest(&self) -> Digest {
         let mut hash = Sha1::new();
-        let mut number = |number: i64| hash.update(number.to_be_bytes());
-        number(self.applied.0 as i64);
-        number(self.term.0 as i64);
-        number(self.store.current_revision());
-        number(self.store.compact_revision());
+        let mut hash_number = |hash_number: i64| hash.update(hash_number.to_be_bytes());
+        hash_number(self.applied.0 as i64);
+        hash_number(self.term.0 as i64);
+        hash_number(self.store.current_revision());
+        hash_number(self.store.compact_revision());
         for record in self.store.view().records() {
             let record =
-                record.expect("who looks at everything has made sure that no file is damaged");
+                record.expect("a state digest requires intact segments");
             let at = record.mod_revision();
             for part in [at.main, at.sub] {
                 hash.update(part.to_be_bytes());
@@ -49,13 +49,13 @@ impl State {
                 text(&mut hash, key);
             }
         }
-        // The derived form names every field, and holds ordered collections only.
+        // The derived `Debug` output covers every field and is deterministic: all collections are ordered.
         text(&mut hash, format!("{:?}", self.cluster()).as_bytes());
         Digest(hash.finalize().into())
     }
 }
 
-/// With its length in front, so that neighbours cannot run into each other.
+/// The length prefix keeps adjacent fields unambiguous.
 fn text(hash: &mut Sha1, bytes: &[u8]) {
     hash.update((bytes.len() as u64).to_be_bytes());
     hash.update(bytes);

@@ -1,8 +1,7 @@
-//! Which pairs a transaction will have when an operation's turn comes, before anything is written.
+//! Predicts which keys exist at each operation of a transaction, without writing anything.
 //!
-//! Official members look only at the state before the transaction, and fall over when a put that
-//! keeps a value comes behind a delete that took it; the check for duplicate keys lets such a
-//! transaction through when the delete is unbounded.
+//! etcd checks only the state before the transaction, and panics if a put with `ignore_value` follows a
+//! delete of its key. The duplicate key check misses that case when the delete is unbounded.
 
 use std::collections::BTreeSet;
 
@@ -13,19 +12,18 @@ use kvorum_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 
 use crate::check::Intervals;
 
-/// The writes in front of an operation. A lookup takes logarithmic time, however many they are.
+/// The writes that precede an operation in its transaction. Lookups are O(log n).
 #[derive(Default)]
 pub(super) struct Earlier<'a> {
     /// Keys put and not deleted since.
     puts: BTreeSet<&'a Bytes>,
     /// Keys deleted, whether or not put since.
     deletes: Intervals,
-    /// From here on every key is deleted, too.
+    /// All keys from this one upwards are deleted too.
     unbounded: Option<Bytes>,
 }
 
 impl<'a> Earlier<'a> {
-    /// Adds an operation.
     pub(super) fn push(&mut self, request: &'a Request) {
         match request {
             Request::RequestPut(put) => {
@@ -36,7 +34,6 @@ impl<'a> Earlier<'a> {
         }
     }
 
-    /// Whether the key of a put has a pair.
     pub(super) fn has_pair(&self, view: &View, put: &PutRequest) -> bool {
         let is_deleted = self.deletes.contains(&put.key)
             || self

@@ -1,4 +1,4 @@
-//! What follows from applying entries, for the other machines and for who waits.
+//! Outputs of the apply state machine.
 
 use kvorum_mvcc::{EventBatch, HashKv};
 use kvorum_proto::ids::{LogIndex, RequestId};
@@ -12,8 +12,8 @@ use crate::lease;
 use crate::read_view::ReadView;
 use crate::request_error::RequestError;
 
-/// One consequence. They come in the order in which they must be carried out: a view before the
-/// events and replies that rest on it, [`Effect::Applied`] after all of its entries.
+/// An output of [`super::Apply`]. Effects must be handled in order: a view precedes the events and replies
+/// that depend on it, and [`Effect::Applied`] follows all effects of its entries.
 #[derive(Clone, Debug)]
 pub enum Effect {
     /// Simple tokens have changed. Precedes the view of its entry, so a token is never checked against a newer view
@@ -27,20 +27,19 @@ pub enum Effect {
     Reply {
         /// The request.
         id: RequestId,
-        /// What became of it.
+        /// Its result.
         result: Result<Response, RequestError>,
     },
-    /// A request that was proposed here is carried out, and its reply comes when what follows from it
-    /// is done: nobody has to give it up.
+    /// A local proposal was applied but its reply is deferred, so it must not time out.
     Accepted {
         /// The request.
         id: RequestId,
     },
     /// These reads may run on the last published view.
     ReadReady(Vec<ReadToken>),
-    /// A lease was granted, revoked or written down; for the deadlines.
+    /// A lease was granted, revoked or checkpointed. Routed to the lease deadlines.
     Lease(lease::Input),
-    /// A membership change was carried out (node 0: refused); consensus must hear of it before
+    /// A membership change was applied, or rejected if the node ID is 0. Consensus must receive this before
     /// the [`Effect::Applied`] that covers it.
     ConfChanged {
         /// The index of its entry.
@@ -48,9 +47,9 @@ pub enum Effect {
         /// The change.
         change: raftpb::ConfChange,
     },
-    /// The last published roster differs from the one before.
+    /// The membership changed in the last published view.
     RosterChanged,
-    /// The last published alarms differ from those before.
+    /// The alarms changed in the last published view.
     AlarmsChanged,
     /// The cluster decided on a version.
     ClusterVersionChanged {
@@ -59,8 +58,7 @@ pub enum Effect {
         /// The new version.
         to: Version,
     },
-    /// History up to a revision is out of reach. Its removal goes on as
-    /// [`super::Input::CompactStep`] is given.
+    /// A compaction took effect. [`super::Input::CompactStep`] removes its records.
     CompactionScheduled {
         /// The compacted revision.
         revision: i64,
@@ -71,15 +69,15 @@ pub enum Effect {
         revision: i64,
         /// How many records were removed.
         records: u64,
-        /// The hash of what was kept, at that revision.
+        /// The hash of the retained records at that revision.
         hash: HashKv,
     },
-    /// A start would replay the log from here.
+    /// A checkpoint is durable; a restart replays the log from this index.
     Checkpointed(LogIndex),
     /// Every entry up to this one is applied.
     Applied(LogIndex),
-    /// This member is no longer part of the cluster and has to stop for good.
+    /// This member was removed from the cluster and must shut down.
     Removed,
-    /// An invariant of the log is broken; the process must stop and say why.
+    /// A log invariant is violated. The process must exit with this message.
     Stop(String),
 }

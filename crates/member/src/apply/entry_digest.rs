@@ -59,7 +59,7 @@ impl Apply {
 }
 
 impl State {
-    /// Adds the entry that was just applied to the trail. `effects` are those of this entry alone.
+    /// Records the digest of the entry that was just applied. `effects` are those of this entry only.
     #[inline(never)] // Keeps the cost visible in profiles.
     pub(super) fn record_digest(&mut self, id: RequestId, subject: Subject, effects: &[Effect]) {
         // Each member writes its founding entries itself, so they are not replicated.
@@ -95,7 +95,7 @@ impl State {
             Subject::Alarm(member, kind) => {
                 1 + u64::from(self.cluster().alarms.contains(member, kind))
             }
-            // Only the step counts: databases of official members may arrive with different auth revisions.
+            // Hash only the increment: databases imported from etcd may have different auth revisions.
             Subject::Auth(before) => {
                 let status = self.cluster().auth.status();
                 (status.revision - before) << 1 | u64::from(status.enabled)

@@ -1,7 +1,7 @@
-//! The replicated half of leases.
+//! Applies lease grants, revokes and checkpoints.
 //!
-//! The shortest lifetime depends on each member's election timeout and is therefore made sure of
-//! by the proposer ([`crate::check::lease_grant`]); the lifetime in the log is taken as it is.
+//! The minimum TTL depends on the local election timeout, so the proposer enforces it
+//! ([`crate::check::lease_grant`]) and apply uses the logged TTL unchanged.
 //!
 //! Source: etcd v3.7.1 server/lease/lessor.go (Grant, Revoke, Checkpoint).
 
@@ -14,7 +14,6 @@ use super::state::State;
 use super::{Effect, RequestError, Response};
 use crate::lease::{Input, TTL_SECONDS_MAX};
 
-/// Makes a lease.
 pub(super) fn grant(
     state: &mut State,
     request: &LeaseGrantRequest,
@@ -38,7 +37,7 @@ pub(super) fn grant(
     })
 }
 
-/// Ends a lease: its keys are deleted in ascending order, in one revision.
+/// Revokes a lease and deletes its keys in ascending order, in one revision.
 pub(super) fn revoke(
     state: &mut State,
     id: LeaseId,
@@ -57,7 +56,7 @@ pub(super) fn revoke(
     })
 }
 
-/// Writes down the rest of lifetimes, up to the first lease that does not exist.
+/// Records remaining TTLs, stopping at the first unknown lease.
 pub(super) fn checkpoint(
     state: &mut State,
     request: &LeaseCheckpointRequest,

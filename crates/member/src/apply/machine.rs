@@ -1,4 +1,4 @@
-//! The machine: committed entries in, effects out.
+//! The apply state machine, which turns committed entries into effects.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -25,51 +25,50 @@ use crate::consensus::ReadToken;
 use crate::lease::Grants;
 use crate::spare::{Spare, SpareTxn};
 
-/// What applying is told.
+/// An input to [`Apply`].
 #[derive(Debug)]
 pub enum Input {
-    /// These entries are committed. They follow each other and the last one applied.
+    /// Committed entries, contiguous with the last applied one.
     Committed(Vec<raftpb::Entry>),
     /// These reads may run once `index` is applied.
     ReadAt {
         /// The reads.
         tokens: Vec<ReadToken>,
-        /// What they must see.
+        /// Their read index.
         index: LogIndex,
     },
-    /// Go on from this state, which a leader has sent and which is newer than all that was applied.
-    /// Reads that wait here wait on; requests whose entries are in it are never answered.
+    /// Replaces the state with a newer snapshot from the leader. Pending reads are kept; proposals covered by
+    /// the snapshot get no reply.
     Install(Box<Apply>),
-    /// Do a bounded part of the removal of compacted history.
+    /// Removes a bounded number of compacted records.
     CompactStep {
-        /// Most records to visit; 0 counts as 1.
+        /// Maximum number of records to visit; 0 counts as 1.
         records_max: usize,
     },
-    /// Let the reported size follow what is in use. Changes nothing that is replicated.
+    /// Shrinks the reported size to the size in use. Does not affect replicated state.
     Defragment,
 }
 
-/// What this member is, for the effects that are for it alone. The state never depends on it.
+/// Identifies this member and its proposals. Affects only effects, never the replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Local {
     /// This member.
     pub member: MemberId,
-    /// The first request id of this run. Requests are numbered upwards from it, and the upper
-    /// [`MEMBER_BITS`] bits of all of them say which member numbered them.
+    /// The first request ID since startup. IDs count up from it; the top [`MEMBER_BITS`] bits identify the
+    /// member.
     pub first_request: RequestId,
 }
 
-/// How many upper bits of a request id name the member.
+/// Number of high bits of a request ID that identify the member.
 pub const MEMBER_BITS: u32 = 16;
 
-/// Why an entry stops the process that holds none of the requests below.
 const UNKNOWN: &str = "the request is unknown to this release";
 
-/// What the entry of a transaction begins with: the key of field 6 of `InternalRaftRequest`, which has a length.
+/// The first byte of a transaction's entry: the tag of the length-delimited field 6 of `InternalRaftRequest`.
 const TXN_KEY: u8 = 6 << 3 | 2;
 
 impl Local {
-    /// Whether a request was proposed here in this run, so that somebody may wait for it.
+    /// Whether this process proposed the request, so that a client may be waiting for it.
     pub fn waits_for(&self, id: RequestId) -> bool {
         let member = |id: RequestId| id.0 >> (u64::BITS - MEMBER_BITS);
         member(id) == member(self.first_request) && id >= self.first_request
@@ -79,11 +78,11 @@ impl Local {
 /// Why an entry has no response.
 #[derive(Debug)]
 pub(super) enum Refused {
-    /// The same on every member.
+    /// The request failed, identically on every member.
     Request(RequestError),
-    /// No correct member proposes this.
+    /// The entry cannot be applied and the process must stop.
     Broken(String),
-    /// It was carried out, and the response is kept back.
+    /// The request was applied and its response is sent later.
     Later,
 }
 
@@ -96,7 +95,7 @@ impl Refused {
 impl From<RequestError> for Refused {
     fn from(error: RequestError) -> Self {
         match error {
-            // What one disk did is no result of the request: another member would give another.
+            // Disk corruption is local, so treating it as a result would make members diverge.
             RequestError::Damaged(damage) => Self::Broken(damage.to_string()),
             error => Self::Request(error),
         }
@@ -113,17 +112,16 @@ pub struct Apply {
     /// Reads whose index is not applied yet.
     reads: BTreeMap<LogIndex, Vec<ReadToken>>,
     pub(super) removal: Removal,
-    /// After a broken invariant nothing is taken any more.
+    /// Set after a fatal error; further inputs are ignored.
     stopped: bool,
     pub(super) effects: VecDeque<Effect>,
-    /// Of the effects of a batch.
+    /// Allocations reused across batches.
     spare_effects: Spare<Effect>,
-    /// Of the transactions among its entries.
     spare_txn: SpareTxn,
 }
 
 impl Apply {
-    /// With the state before the first entry.
+    /// Creates a state machine with no entries applied.
     pub fn new(local: Local) -> Self {
         Self {
             local,
@@ -138,7 +136,7 @@ impl Apply {
         }
     }
 
-    /// Takes one input.
+    /// Handles one input.
     pub fn input(&mut self, input: Input) {
         if self.stopped {
             return;
@@ -182,7 +180,7 @@ impl Apply {
         self.state.cluster()
     }
 
-    /// The leases and the keys that hang on them.
+    /// The leases and their attached keys.
     pub fn grants(&self) -> &Grants {
         &self.state.grants
     }
@@ -192,17 +190,17 @@ impl Apply {
         self.state.applied
     }
 
-    /// How much is stored.
+    /// The size of the store.
     pub fn sizes(&self) -> Sizes {
         self.state.store.view().sizes()
     }
 
-    /// What the store has done.
+    /// The store's operation counters.
     pub fn counts(&self) -> Counts {
         self.state.store.counts()
     }
 
-    /// The files of the store in numbers.
+    /// Statistics about the store's segments.
     pub fn segment_counts(&self) -> SegmentCounts {
         self.state.store.segment_counts()
     }
@@ -212,25 +210,25 @@ impl Apply {
         self.removal.pending
     }
 
-    /// Hashes the replicated state. Looks at everything: for tests and the simulator.
+    /// Hashes the replicated state in a full scan. For tests and the simulator.
     pub fn digest(&self) -> Digest {
         self.state.digest()
     }
 
-    /// Panics when an invariant is broken. Looks at everything: for tests and the simulator.
+    /// Panics if an invariant is violated. Does a full scan; for tests and the simulator.
     pub fn check_invariants(&self) {
         self.state.check_invariants();
         let next = self.reads.keys().next();
         assert!(
             next.is_none_or(|index| *index > self.state.applied),
-            "reads wait for the future"
+            "a read is waiting for an applied index"
         );
     }
 
     fn install(&mut self, new: Self) {
         if new.state.applied <= self.state.applied {
             let (new, old) = (new.state.applied.0, self.state.applied.0);
-            self.stop(format!("a snapshot at {new} must not follow entry {old}"));
+            self.stop(format!("snapshot index {new} is not above applied index {old}"));
             return;
         }
         // The skipped entries may have changed a password.
@@ -241,7 +239,7 @@ impl Apply {
         let counts = self.state.store.counts();
         self.state = new.state;
         self.state.store.count_on(counts);
-        let removal = std::mem::replace(&mut self.removal, new.removal);
+        let compactions = std::mem::replace(&mut self.removal, new.removal);
         self.files = new.files;
         let leases = self.state.grants.to_deadlines();
         let revision = self.state.store.view().compact_revision();
@@ -252,7 +250,7 @@ impl Apply {
             Effect::AlarmsChanged,
             Effect::CompactionScheduled { revision },
         ]);
-        self.effects.extend(removal.into_replies());
+        self.effects.extend(compactions.into_replies());
         self.release_reads();
         self.effects.push_back(Effect::Applied(self.state.applied));
     }
@@ -264,11 +262,11 @@ impl Apply {
 
     fn committed(&mut self, entries: Vec<raftpb::Entry>) {
         let mut effects = self.spare_effects.take();
-        let mut broken = None;
+        let mut fatal_error = None;
         for entry in entries {
             let index = entry.index();
             if let Err(reason) = self.entry(entry, &mut effects) {
-                broken = Some(format!("log entry {index}: {reason}"));
+                fatal_error = Some(format!("log entry {index}: {reason}"));
                 break;
             }
         }
@@ -278,12 +276,12 @@ impl Apply {
         self.spare_effects.put_back(effects);
         self.release_reads();
         self.effects.push_back(Effect::Applied(self.state.applied));
-        if let Some(reason) = broken {
+        if let Some(reason) = fatal_error {
             self.stop(reason);
         }
     }
 
-    /// Hands out the reads whose index is applied. The view they run on is published before.
+    /// Releases reads whose index is applied. Their view must already be published.
     fn release_reads(&mut self) {
         while let Some(first) = self.reads.first_entry() {
             if *first.key() > self.state.applied {
@@ -296,7 +294,7 @@ impl Apply {
     fn entry(&mut self, entry: raftpb::Entry, effects: &mut Vec<Effect>) -> Result<(), String> {
         let (index, expected) = (entry.index(), self.state.applied.0 + 1);
         if index != expected {
-            return Err(format!("entry {expected} should come next"));
+            return Err(format!("expected entry {expected}"));
         }
         let is_v2_write =
             self.state.cluster().legacy_v2.is_some() && v2::follow(&mut self.state, &entry);
@@ -323,17 +321,17 @@ impl Apply {
             }
             Ok(EntryType::EntryConfChange) => {
                 let change = raftpb::ConfChange::decode(data)
-                    .map_err(|error| format!("configuration change does not decode: {error}"))?;
+                    .map_err(|error| format!("cannot decode configuration change: {error}"))?;
                 let id = RequestId(change.id());
                 subject = Subject::Member(MemberId(change.node_id()));
-                let this = self.local.member;
+                let local_id = self.local.member;
                 (
                     id,
-                    Some(cluster::conf_change(&mut self.state, change, this, effects)),
+                    Some(cluster::conf_change(&mut self.state, change, local_id, effects)),
                 )
             }
             Ok(EntryType::EntryConfChangeV2) | Err(_) => {
-                return Err(format!("kind {kind} of entry is unknown"));
+                return Err(format!("unknown entry type {kind}"));
             }
         };
         if let Some(result) = result {
@@ -375,16 +373,16 @@ impl Apply {
         alarm::check(&self.state.cluster().alarms, &payload)?;
         let access = self.state.cluster().auth.access(principal);
         access.check_request(&payload, Some(&self.state.grants))?;
-        let waits = self.local.waits_for(id);
+        let needs_reply = self.local.waits_for(id);
         let state = &mut self.state;
         match payload {
             Payload::Range(_) | Payload::Put(_) | Payload::DeleteRange(_) | Payload::Txn(_) => {
-                self.keys(payload, waits, effects)
+                self.keys(payload, needs_reply, effects)
             }
             Payload::Compaction(request) => {
                 let response = compaction::execute(state, &request, effects)?;
                 self.removal.pending = true;
-                if request.physical && waits {
+                if request.physical && needs_reply {
                     self.removal.wait(request.revision, id, response);
                     effects.push(Effect::Accepted { id });
                     return Err(Refused::Later);
@@ -408,11 +406,10 @@ impl Apply {
         }
     }
 
-    /// Requests that read or write keys and nothing else.
     fn keys(
         &mut self,
         payload: Payload,
-        waits: bool,
+        needs_reply: bool,
         effects: &mut Vec<Effect>,
     ) -> Result<Response, Refused> {
         let state = &mut self.state;
@@ -440,22 +437,22 @@ impl Apply {
                 Ok(delete?.into())
             }
             Payload::Txn(request) => {
-                let (txn, events) = state.write(|writer| txn::execute(writer, &request, waits));
+                let (txn, events) = state.write(|writer| txn::execute(writer, &request, needs_reply));
                 self.spare_txn.put_back(request);
                 effects.extend(events.map(Effect::Events));
                 Ok(txn?.into())
             }
-            _ => Err(Refused::broken(&"not a request about keys")),
+            _ => Err(Refused::broken(&"not a key-value request")),
         }
     }
 }
 
-/// Reads a request. Members up to 3.5 log those of the version 2 API without the envelope; as an
-/// envelope they never decode, because the name of the method is no message.
+/// etcd 3.5 and older log v2 requests without the `InternalRaftRequest` envelope. Those never decode as an
+/// envelope, because a method name is not a valid message.
 fn decode(data: Bytes, spare: &mut SpareTxn) -> Result<InternalRaftRequest, String> {
     let mut request = InternalRaftRequest::default();
     if data.first() == Some(&TXN_KEY) {
-        // What is there already is added to, and it is empty.
+        // `merge` appends to this empty transaction, reusing its allocations.
         request.payload = Some(Payload::Txn(spare.take()));
     }
     let Err(error) = request.merge(data.clone()) else {
@@ -470,6 +467,6 @@ fn decode(data: Bytes, spare: &mut SpareTxn) -> Result<InternalRaftRequest, Stri
             id: request.id,
             payload: Some(Payload::V2(request)),
         }),
-        None => Err(format!("request does not decode: {error}")),
+        None => Err(format!("cannot decode request: {error}")),
     }
 }

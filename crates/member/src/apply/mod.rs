@@ -1,28 +1,26 @@
 //! The replicated state of a member, and how log entries change it.
 //!
-//! [`Apply`] takes committed entries in order and returns [`Effect`]s. The same entries always
-//! give the same state, however they are cut into batches and whichever member applies them:
-//! nothing here looks at a clock, at the configuration, at who leads or at how much is stored.
-//! What may differ between members is only whether somebody waits for a reply; ranges inside
-//! transactions, which change nothing, are executed for those who wait.
+//! [`Apply`] consumes committed entries in order and returns [`Effect`]s. The same entries produce the same
+//! state on every member, however they are batched: nothing here depends on clocks, configuration, leadership
+//! or database size. Members differ only in whether a client waits for the reply; if none does, ranges inside
+//! transactions are skipped.
 //!
-//! # A request
+//! # Applying a request
 //!
 //! ```text
 //! entry ─► decode ─► alarms ─► permissions ─► checks against the state ─► writes ─► events, reply
 //! ```
 //!
-//! Everything that can refuse a request is checked before it writes anything: there is no undo.
-//! A refusal is part of the result, as on every other member. An entry that cannot have been
-//! proposed by a correct member (bytes that do not decode, an unknown request) stops the process,
-//! because going on would mean to know less than the other members.
+//! There is no rollback, so all checks run before the first write. A rejection is a replicated result like
+//! any other. An entry that no correct member could have proposed (undecodable bytes, an unknown request)
+//! stops the process, because skipping it could make members diverge.
 //!
 //! # Invariants
 //!
 //! * entries are applied exactly once, without a gap
 //! * one request changes the store revision by at most one
-//! * a key hangs on a lease exactly when its newest record says so and the lease exists
-//! * a reply leaves after the view that it rests on
+//! * a key is attached to a lease if and only if its latest record refers to it and the lease exists
+//! * a reply is sent only after the view it depends on is published
 
 mod alarm;
 mod auth;

@@ -1,4 +1,4 @@
-//! Puts.
+//! Applies `Put` requests.
 //!
 //! Source: etcd v3.7.1 server/etcdserver/txn/put.go.
 
@@ -11,11 +11,11 @@ use super::writer::Writer;
 use super::{RequestError, Response};
 use crate::lease::Grants;
 
-/// Checks a put and carries it out.
+/// Validates and applies a put.
 ///
 /// # Errors
-/// `LeaseNotFound`, or `KeyNotFound` when there is no pair to keep the value or lease of; then
-/// nothing is written.
+/// `LeaseNotFound`, or `KeyNotFound` if `ignore_value` or `ignore_lease` is set for a missing key. Nothing is
+/// written in either case.
 pub(super) fn execute_checked(
     writer: &mut Writer<'_>,
     put: &PutRequest,
@@ -27,7 +27,7 @@ pub(super) fn execute_checked(
     execute(writer, put)
 }
 
-/// Says whether the lease of a put exists.
+/// Checks that the put's lease exists.
 ///
 /// # Errors
 /// `LeaseNotFound`.
@@ -39,15 +39,14 @@ pub(super) fn check_lease(grants: &Grants, put: &PutRequest) -> Result<(), Reque
     Ok(())
 }
 
-/// Whether a put needs a pair to take its value or lease from.
 pub(super) fn keeps_something(put: &PutRequest) -> bool {
     put.ignore_value || put.ignore_lease
 }
 
-/// Carries out a put that was checked.
+/// Applies a validated put.
 ///
 /// # Errors
-/// `Damaged` when the pair before cannot be read.
+/// `Damaged` if the previous value is unreadable.
 pub(super) fn execute(writer: &mut Writer<'_>, put: &PutRequest) -> Result<Put, RequestError> {
     let previous = if keeps_something(put) || put.prev_kv {
         writer.view().get(&put.key)?

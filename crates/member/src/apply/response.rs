@@ -1,11 +1,10 @@
-//! What a request is answered with.
+//! Responses to applied requests.
 //!
-//! Responses hold records, not messages: [`Response::encode`] copies each record's bytes, which
-//! were made when it was applied, straight into the reply.
+//! Responses hold already encoded records, which [`Response::encode`] copies directly into the output.
 //!
-//! Headers. The answering member fills in cluster, member and term; the revision is the one the
-//! request was applied at. Responses about members have no revision. Inside a transaction a
-//! header has a revision and nothing else, and that of a nested transaction is empty.
+//! The responding member fills in the header's cluster ID, member ID and term; the revision is the one at
+//! which the request was applied. Membership responses have no revision. Headers inside a transaction carry
+//! only a revision, and a nested transaction's header is empty.
 //!
 //! Source: etcd v3.7.1 server/etcdserver/txn/txn.go (newTxnResp), api/v3rpc/header.go.
 
@@ -19,75 +18,74 @@ use prost::Message as _;
 use super::wire::{self, Length, Out};
 use crate::auth;
 
-/// The answer to a request that was carried out.
+/// The response to a successfully applied request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Response {
-    /// To a range that stood in the log.
+    /// Response to a range that went through the log.
     Range(Range),
-    /// To a put.
+    /// Response to `Put`.
     Put(Put),
-    /// To a delete.
+    /// Response to `DeleteRange`.
     DeleteRange(DeleteRange),
-    /// To a transaction.
+    /// Response to `Txn`.
     Txn(Txn),
-    /// To a compaction.
+    /// Response to `Compact`.
     Compaction {
         /// The store's revision.
         revision: i64,
     },
-    /// To the grant of a lease.
+    /// Response to `LeaseGrant`.
     LeaseGrant {
         /// The store's revision.
         revision: i64,
         /// The lease.
         id: LeaseId,
-        /// Its lifetime in seconds.
+        /// The granted TTL.
         ttl_seconds: i64,
     },
-    /// To the revoke of a lease.
+    /// Response to `LeaseRevoke`.
     LeaseRevoke {
-        /// The store's revision, the deletes included.
+        /// The store's revision after deleting the lease's keys.
         revision: i64,
     },
-    /// To an alarm request.
+    /// Response to `Alarm`.
     Alarm {
         /// The store's revision.
         revision: i64,
         /// The alarms listed or changed.
         alarms: Vec<AlarmMember>,
     },
-    /// To the question whether authentication is enabled.
+    /// Response to `AuthStatus`.
     AuthStatus {
         /// The store's revision.
         revision: i64,
-        /// The answer.
+        /// Whether authentication is enabled, and the auth revision.
         status: auth::Status,
     },
-    /// To the other requests about users and roles.
+    /// Response to any other auth request.
     Auth {
         /// The store's revision.
         revision: i64,
-        /// The answer.
+        /// The response body.
         answer: AuthAnswer,
     },
-    /// To the addition of a member.
+    /// Response to `MemberAdd`.
     MemberAdd {
         /// The new member.
         member: Member,
         /// All members after the change.
         members: Vec<Member>,
     },
-    /// To the other membership changes.
+    /// Response to any other membership change.
     Members(Vec<Member>),
-    /// To what members propose on their own: checkpoints of leases, the cluster's version, a
-    /// member's name, a downgrade.
+    /// Response to an internal proposal: lease checkpoint, cluster version, member attributes or downgrade.
     Done {
         /// The store's revision.
         revision: i64,
     },
 }
 
-/// The answer to a request about users or roles.
+/// The result of a request about users or roles.
 #[derive(Clone, Debug, PartialEq)]
 pub enum AuthAnswer {
     /// The change was made.
@@ -100,59 +98,58 @@ pub enum AuthAnswer {
     LoggedIn(LogIndex),
 }
 
-/// The answer to a range.
+/// The result of a range.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Range {
     /// The store's revision, inside a transaction with the changes made so far.
     pub revision: i64,
-    /// The pairs.
+    /// The key-value pairs.
     pub reply: RangeReply,
 }
 
-/// The answer to a put.
+/// The result of a put.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Put {
     /// The revision of the put.
     pub revision: i64,
-    /// The pair before, if asked for and there.
+    /// The previous key-value pair, if requested and present.
     pub previous: Option<Record>,
 }
 
-/// The answer to a delete.
+/// The result of a delete.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DeleteRange {
-    /// The revision of the delete; that before it if nothing was deleted.
+    /// The store's revision after the delete.
     pub revision: i64,
     /// How many pairs were deleted.
     pub deleted: i64,
-    /// The pairs, if asked for.
+    /// The deleted key-value pairs, if requested.
     pub previous: Vec<Record>,
 }
 
-/// The answer to a transaction.
+/// The result of a transaction.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Txn {
-    /// The revision of its changes; that before it if it changed nothing. 0 for a nested one,
-    /// whose header is empty.
+    /// The store's revision after the transaction; 0 for a nested one, whose header is empty.
     pub revision: i64,
     /// Whether the comparisons held.
     pub succeeded: bool,
-    /// An answer for each operation of the branch that was taken.
+    /// One result per operation of the executed branch.
     pub responses: Few<Operation>,
 }
 
-/// The answer to one operation of a transaction.
+/// The result of one operation in a transaction.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Operation {
-    /// To a range; none where nobody waits for the answer and the range was not executed.
+    /// Result of a range; `None` if it was skipped because no client is waiting.
     Range(Option<Range>),
-    /// To a put.
+    /// Result of a put.
     Put(Put),
-    /// To a delete.
+    /// Result of a delete.
     DeleteRange(DeleteRange),
-    /// To a nested transaction.
+    /// Result of a nested transaction.
     Txn(Box<Txn>),
-    /// To an operation without content, which only a log written by others can hold.
+    /// Result of an empty operation, which Kvorum never proposes.
     Empty,
 }
 
@@ -182,7 +179,7 @@ impl Response {
         length.0
     }
 
-    /// Appends the response message. `header` says who answers; its revision is replaced.
+    /// Appends the encoded response, using `header` with its revision replaced.
     pub fn encode(&self, header: &ResponseHeader, out: &mut impl BufMut) {
         self.write(&self.header(header), &mut wire::Bytes(out));
     }
@@ -307,10 +304,10 @@ fn revision_header(revision: i64) -> Header {
     })
 }
 
-/// Four numbers of at most ten bytes, each with a tag of one.
+/// Four varints of at most ten bytes, each with a one-byte tag.
 const HEADER_BYTES_MAX: usize = 4 * 11;
 
-/// An encoded header. It is made for each response, so it costs no allocation.
+/// Stored inline to avoid an allocation per response.
 struct Header {
     bytes: [u8; HEADER_BYTES_MAX],
     length: usize,
@@ -319,11 +316,11 @@ struct Header {
 impl Header {
     fn new(header: &ResponseHeader) -> Self {
         let mut bytes = [0; HEADER_BYTES_MAX];
-        let mut room = &mut bytes[..];
+        let mut unused = &mut bytes[..];
         header
-            .encode(&mut room)
-            .expect("four numbers fit their most bytes");
-        let length = HEADER_BYTES_MAX - room.len();
+            .encode(&mut unused)
+            .expect("a header fits in HEADER_BYTES_MAX");
+        let length = HEADER_BYTES_MAX - unused.len();
         Self { bytes, length }
     }
 }

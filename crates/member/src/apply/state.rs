@@ -1,4 +1,4 @@
-//! The replicated state itself.
+//! The replicated state.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::divergence::Trail;
 use crate::lease::Grants;
 use crate::read_view::{ClusterState, ReadView};
 
-/// Everything that applied entries have made.
+/// The result of applying the log.
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub(super) store: Store,
@@ -23,7 +23,6 @@ pub(super) struct State {
 }
 
 impl State {
-    /// A state from its parts.
     pub(super) fn restore(
         store: Store,
         grants: Grants,
@@ -41,7 +40,6 @@ impl State {
         }
     }
 
-    /// The state for readers.
     pub(super) fn read_view(&self) -> ReadView {
         ReadView {
             keys: self.store.view(),
@@ -56,12 +54,12 @@ impl State {
         &self.cluster
     }
 
-    /// The same, to be changed. Views that were handed out keep the old one.
+    /// Copy-on-write: published views keep the old value.
     pub(super) fn cluster_mut(&mut self) -> &mut ClusterState {
         Arc::make_mut(&mut self.cluster)
     }
 
-    /// Writes in one transaction; also returns its changes, if there are any.
+    /// Runs `write` in one transaction and also returns the resulting events.
     pub(super) fn write<R>(
         &mut self,
         write: impl FnOnce(&mut Writer<'_>) -> R,
@@ -71,7 +69,7 @@ impl State {
         (result, writer.finish())
     }
 
-    /// Panics when an invariant is broken. Looks at everything.
+    /// Panics if an invariant is violated. Does a full scan.
     pub(super) fn check_invariants(&self) {
         self.store.check_invariants();
         self.grants.check_invariants();
@@ -83,20 +81,20 @@ impl State {
             .flat_map(|(id, grant)| grant.keys().map(move |key| (key, id)))
             .collect();
         for (key, id) in &attached {
-            let held = view.change(key).map(|pair| pair.lease());
+            let key_lease = view.change(key).map(|pair| pair.lease());
             assert_eq!(
-                held,
+                key_lease,
                 Some(*id),
-                "an attached key has a pair that names the lease"
+                "an attached key must refer to its lease"
             );
         }
-        let named = view
+        let leased_keys = view
             .live_changes(&all)
             .filter(|(_, pair)| self.grants.lease(pair.lease()).is_some());
         assert_eq!(
-            named.count(),
+            leased_keys.count(),
             attached.len(),
-            "a pair that names a lease hangs on it"
+            "a key that refers to a lease must be attached to it"
         );
     }
 }

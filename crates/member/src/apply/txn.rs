@@ -1,9 +1,9 @@
-//! Transactions.
+//! Applies `Txn` requests.
 //!
-//! Three passes over the request. First all comparisons, those of nested transactions too, are
-//! made against the state before the transaction; they say which branches run. Then every
-//! operation of those branches is checked. Then they are executed in order, where a later
-//! operation sees what an earlier one did. Only the third pass writes, and it cannot fail.
+//! A transaction takes three passes. The first evaluates all comparisons, nested ones included, against the
+//! state before the transaction and selects the branches. The second validates their operations. The third
+//! executes them in order, each seeing the effects of earlier ones. Only the third pass writes, and it cannot
+//! fail.
 //!
 //! ```text
 //! if a = 1 then [put b, (if b = 2 then [put c])]      with a = 1, b = 2 before
@@ -28,7 +28,7 @@ use super::writer::Writer;
 use super::{RequestError, Response, delete_range, put};
 use crate::lease::Grants;
 
-/// A transaction whose comparisons are made.
+/// A transaction whose comparisons have been evaluated.
 #[derive(Debug)]
 struct Plan<'a> {
     succeeded: bool,
@@ -44,10 +44,10 @@ enum Step<'a> {
 }
 
 impl<'a> Plan<'a> {
-    /// Makes all comparisons.
+    /// Evaluates all comparisons.
     ///
     /// # Errors
-    /// The damage of a value that had to be read.
+    /// If a compared value is corrupt.
     fn new(view: &View, txn: &'a TxnRequest) -> Result<Self, Damage> {
         let mut succeeded = true;
         for compare in &txn.compare {
@@ -76,17 +76,17 @@ impl<'a> Plan<'a> {
     /// Checks every operation against the state before the transaction.
     ///
     /// # Errors
-    /// What the first operation that cannot be carried out is refused with.
+    /// The error of the first invalid operation.
     fn check(&self, view: &View, grants: &Grants) -> Result<(), RequestError> {
         let mut earlier = Earlier::default();
-        // Nearly every transaction writes once, and nothing comes after it that would have to know.
+        // Fast path: most transactions have one operation, so there are no writes to track.
         if let [Step::Plain(request)] = &*self.steps {
             return check_plain(view, grants, &earlier, request);
         }
         self.check_after(view, grants, &mut earlier)
     }
 
-    /// `earlier` are the operations that come before in the order of execution.
+    /// `earlier` holds the writes that execute before this plan.
     fn check_after(
         &self,
         view: &View,
@@ -106,15 +106,15 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
-    /// Carries out a plan that was checked. The answer has the revision of a nested transaction.
+    /// Executes a validated plan. The result has revision 0, as for a nested transaction.
     ///
     /// # Errors
-    /// What could not be read although it was checked: a broken invariant, or damage.
-    fn execute(&self, writer: &mut Writer<'_>, somebody_waits: bool) -> Result<Txn, RequestError> {
+    /// Only on corruption or a violated invariant.
+    fn execute(&self, writer: &mut Writer<'_>, needs_reply: bool) -> Result<Txn, RequestError> {
         let mut responses = Few::default();
         for step in &self.steps {
             responses.push(match step {
-                Step::Plain(Request::RequestRange(_)) if !somebody_waits => Operation::Range(None),
+                Step::Plain(Request::RequestRange(_)) if !needs_reply => Operation::Range(None),
                 Step::Plain(Request::RequestRange(range)) => {
                     let reply = writer.txn().range(range)?;
                     Operation::Range(Some(Range {
@@ -127,7 +127,7 @@ impl<'a> Plan<'a> {
                     Operation::DeleteRange(delete_range::execute(writer, delete)?)
                 }
                 Step::Nested(plan) => {
-                    Operation::Txn(Box::new(plan.execute(writer, somebody_waits)?))
+                    Operation::Txn(Box::new(plan.execute(writer, needs_reply)?))
                 }
                 Step::Plain(Request::RequestTxn(_)) | Step::Empty => Operation::Empty,
             });
@@ -140,31 +140,30 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// Checks a transaction and carries it out. Ranges are executed when somebody waits for the
-/// answer.
+/// Validates and applies a transaction. Ranges are skipped unless `needs_reply` is set.
 ///
 /// # Errors
-/// The refusal of the first operation that cannot be carried out; then nothing is written.
+/// The error of the first invalid operation. Nothing is written in that case.
 pub(super) fn execute(
     writer: &mut Writer<'_>,
     txn: &TxnRequest,
-    somebody_waits: bool,
+    needs_reply: bool,
 ) -> Result<Txn, Refused> {
     let plan = Plan::new(writer.view(), txn).map_err(RequestError::from)?;
     plan.check(writer.view(), writer.grants())?;
-    let broken = |error| Refused::broken(&format_args!("an operation that was checked: {error}"));
-    let responses = plan.execute(writer, somebody_waits).map_err(broken)?;
+    let broken = |error| Refused::broken(&format_args!("transaction failed after validation: {error}"));
+    let responses = plan.execute(writer, needs_reply).map_err(broken)?;
     Ok(Txn {
         revision: writer.revision(),
         ..responses
     })
 }
 
-/// Answers a transaction that only reads, at a view and without the log. The request went
-/// through [`crate::check::txn`] and [`crate::check::txn_route`].
+/// Serves a read-only transaction from a view, bypassing the log. The request must have passed
+/// [`crate::check::txn`] and [`crate::check::txn_route`].
 ///
 /// # Errors
-/// As at apply: a range's revision that cannot be read, or damage.
+/// If a range asks for a compacted or future revision, or a value is corrupt.
 pub fn read(view: &View, txn: &TxnRequest) -> Result<Txn, RequestError> {
     let plan = Plan::new(view, txn)?;
     plan.check(view, &Grants::new())?;
@@ -186,7 +185,6 @@ pub fn read(view: &View, txn: &TxnRequest) -> Result<Txn, RequestError> {
     })
 }
 
-/// Checks an operation that comes after some others.
 fn check_plain(
     view: &View,
     grants: &Grants,
@@ -206,7 +204,7 @@ fn check_plain(
     }
 }
 
-/// Unlike in a range of its own, a negative revision is checked too.
+/// Unlike a standalone range, this also checks negative revisions.
 fn check_range(view: &View, range: &RangeRequest) -> Result<(), RequestError> {
     let (asked, current, compacted) = (
         range.revision,
@@ -222,14 +220,13 @@ fn check_range(view: &View, range: &RangeRequest) -> Result<(), RequestError> {
     Ok(())
 }
 
-/// Whether a comparison holds: for every pair of its interval, or for the zero pair when there
-/// is none.
+/// Whether the comparison holds for every key in its range. An empty range is treated as a missing key.
 ///
 /// # Errors
-/// The damage of a value that had to be read.
+/// If a compared value is corrupt.
 fn holds(view: &View, compare: &Compare) -> Result<bool, Damage> {
     let by_value = compare.target == CompareTarget::Value as i32;
-    // Nearly every comparison is of one key, which needs no walk over the index.
+    // Fast path: a single key needs no index scan.
     if compare.range_end.is_empty() {
         if !by_value {
             return Ok(relation(compare, view.change(&compare.key).as_ref()));
@@ -253,57 +250,55 @@ fn holds(view: &View, compare: &Compare) -> Result<bool, Damage> {
     Ok(pairs.all(|(_, pair)| relation(compare, Some(&pair))))
 }
 
-/// Compares the value of a pair.
 fn value_relation(compare: &Compare, pair: &Record) -> bool {
-    let given = match &compare.target_union {
-        Some(TargetUnion::Value(given)) => given.as_ref(),
+    let operand = match &compare.target_union {
+        Some(TargetUnion::Value(operand)) => operand.as_ref(),
         _ => &[],
     };
-    is_as_asked(compare, pair.value().cmp(given))
+    is_as_asked(compare, pair.value().cmp(operand))
 }
 
-/// Compares all of a pair but its value. A given value of another kind than the target counts as
-/// zero, an unknown target as equal.
+/// An operand of the wrong type counts as zero; an unknown target compares as equal.
 fn relation(compare: &Compare, pair: Option<&Change>) -> bool {
     let union = compare.target_union.as_ref();
-    let number = |stored: Option<i64>, given: Option<i64>| {
-        stored.unwrap_or_default().cmp(&given.unwrap_or_default())
+    let number = |stored: Option<i64>, operand: Option<i64>| {
+        stored.unwrap_or_default().cmp(&operand.unwrap_or_default())
     };
     let order = match CompareTarget::try_from(compare.target) {
         Ok(CompareTarget::Version) => {
-            let given = union.and_then(|given| match given {
-                TargetUnion::Version(given) => Some(*given),
+            let operand = union.and_then(|operand| match operand {
+                TargetUnion::Version(operand) => Some(*operand),
                 _ => None,
             });
-            number(pair.map(Change::version), given)
+            number(pair.map(Change::version), operand)
         }
         Ok(CompareTarget::Create) => {
-            let given = union.and_then(|given| match given {
-                TargetUnion::CreateRevision(given) => Some(*given),
+            let operand = union.and_then(|operand| match operand {
+                TargetUnion::CreateRevision(operand) => Some(*operand),
                 _ => None,
             });
-            number(pair.map(Change::create_revision), given)
+            number(pair.map(Change::create_revision), operand)
         }
         Ok(CompareTarget::Mod) => {
-            let given = union.and_then(|given| match given {
-                TargetUnion::ModRevision(given) => Some(*given),
+            let operand = union.and_then(|operand| match operand {
+                TargetUnion::ModRevision(operand) => Some(*operand),
                 _ => None,
             });
-            number(pair.map(|pair| pair.mod_revision().main), given)
+            number(pair.map(|pair| pair.mod_revision().main), operand)
         }
         Ok(CompareTarget::Lease) => {
-            let given = union.and_then(|given| match given {
-                TargetUnion::Lease(given) => Some(*given),
+            let operand = union.and_then(|operand| match operand {
+                TargetUnion::Lease(operand) => Some(*operand),
                 _ => None,
             });
-            number(pair.map(|pair| pair.lease().0), given)
+            number(pair.map(|pair| pair.lease().0), operand)
         }
         Ok(CompareTarget::Value) | Err(_) => Ordering::Equal,
     };
     is_as_asked(compare, order)
 }
 
-/// Whether an order is the one asked for; an unknown relation always is.
+/// An unknown operator always matches.
 fn is_as_asked(compare: &Compare, order: Ordering) -> bool {
     match CompareResult::try_from(compare.result) {
         Ok(CompareResult::Equal) => order.is_eq(),

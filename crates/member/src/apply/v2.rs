@@ -1,6 +1,6 @@
-//! Requests of the version 2 API, through which members up to 3.5 tell about themselves: the name
-//! and client URLs of a member, the version of the cluster. They stand in logs of official members
-//! that are taken over. Clients' requests go to the legacy store; without one, a log with them is refused.
+//! Applies v2 requests found in logs taken over from etcd 3.5 and older, which uses them to set member
+//! attributes and the cluster version. Client requests go to the legacy store, and are fatal if there is
+//! none.
 //!
 //! Source: etcd v3.5.1, `server/etcdserver/apply_v2.go` (`applyV2Request`), `server.go`
 //! (`applyEntryNormal`); v3.7.1, `server/etcdserver/apply/apply.go` (`v2ToV3Request`).
@@ -19,12 +19,11 @@ use super::state::State;
 use super::{Effect, Response, cluster};
 use crate::legacy_v2::{V2Effect, has_v2_store};
 
-/// Where a member's own words stand: `/0/members/<id>/attributes`.
+/// Member attributes are stored at `/0/members/<id>/attributes`.
 const MEMBERS: &str = "/0/members/";
 const ATTRIBUTES: &str = "/attributes";
 const CLUSTER_VERSION: &str = "/0/version";
 
-/// What a member publishes, as JSON.
 #[derive(Deserialize)]
 struct Published {
     #[serde(default)]
@@ -71,7 +70,6 @@ pub(super) fn seal_if_upgraded(state: &mut State) {
     }
 }
 
-/// Carries a request out.
 pub(super) fn execute(
     state: &mut State,
     request: Request,

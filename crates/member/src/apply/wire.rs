@@ -1,22 +1,17 @@
-//! Writing responses as protobuf bytes with stored bytes spliced in.
+//! Protobuf encoding that splices in already encoded records.
 //!
-//! A response is written by one function that serves twice: into a [`Length`], which counts, and
-//! into [`Bytes`], which copies. So length and bytes cannot differ, and a nested message is
-//! preceded by its length without being built first.
+//! The same function writes a response twice: into a [`Length`] to measure it, then into a [`Bytes`]. The two
+//! cannot disagree, and nested messages get their length prefix without a temporary buffer.
 
 use bytes::BufMut;
 use prost::encoding::{WireType, encode_varint, encoded_len_varint};
 
-/// Takes protobuf fields.
 pub(super) trait Out {
-    /// Bytes as they stand.
     fn raw(&mut self, bytes: &[u8]);
 
-    /// A variable-length number.
     fn varint(&mut self, number: u64);
 }
 
-/// Counts what is written.
 #[derive(Default)]
 pub(super) struct Length(pub(super) usize);
 
@@ -30,7 +25,6 @@ impl Out for Length {
     }
 }
 
-/// Copies what is written into a buffer.
 pub(super) struct Bytes<'a, B>(pub(super) &'a mut B);
 
 impl<B: BufMut> Out for Bytes<'_, B> {
@@ -44,7 +38,7 @@ impl<B: BufMut> Out for Bytes<'_, B> {
 }
 
 impl dyn Out + '_ {
-    /// A number; left out when it is zero.
+    /// Zero is omitted, as in proto3.
     pub(super) fn number(&mut self, field: u32, number: i64) {
         if number != 0 {
             self.key(field, WireType::Varint);

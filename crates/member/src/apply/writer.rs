@@ -1,4 +1,4 @@
-//! One write transaction over keys and the leases they hang on.
+//! A write transaction over keys and their lease attachments.
 
 use bytes::Bytes;
 use kvorum_mvcc::{EventBatch, Interval, View, WriteTxn};
@@ -6,7 +6,7 @@ use kvorum_proto::ids::LeaseId;
 
 use crate::lease::Grants;
 
-/// Changes keys, and their attachments with them.
+/// Writes keys and keeps their lease attachments in sync.
 #[derive(Debug)]
 pub(super) struct Writer<'a> {
     txn: WriteTxn<'a>,
@@ -28,7 +28,6 @@ impl<'a> Writer<'a> {
         self.grants
     }
 
-    /// The transaction, to read at its state.
     pub(super) fn txn(&mut self) -> &mut WriteTxn<'a> {
         &mut self.txn
     }
@@ -38,13 +37,13 @@ impl<'a> Writer<'a> {
         self.txn.revision()
     }
 
-    /// Writes a pair that hangs on a lease (0: on none).
+    /// Writes a key and attaches it to `lease` (0 for none).
     pub(super) fn put(&mut self, key: &Bytes, value: &[u8], lease: LeaseId) {
         self.txn.put(key, value, lease);
         self.grants.attach(key, lease);
     }
 
-    /// Deletes pairs; returns how many.
+    /// Returns the number of deleted keys.
     pub(super) fn delete_range(&mut self, interval: &Interval) -> usize {
         let deleted = self.txn.delete_range(interval);
         for (key, change) in &deleted {
@@ -55,7 +54,7 @@ impl<'a> Writer<'a> {
         deleted.len()
     }
 
-    /// Ends the transaction.
+    /// Commits the transaction and returns its events.
     pub(super) fn finish(self) -> Option<EventBatch> {
         self.txn.finish()
     }

@@ -31,7 +31,7 @@ impl<'a> Principal<'a> {
     /// The server itself, which needs no token.
     pub const SERVER: Self = Self::lasting(ROOT);
 
-    /// A user whose identity outlasts changes to the auth store. Each request still needs its permissions.
+    /// A user whose identity stays valid when the auth store changes. Permissions are still checked.
     pub const fn lasting(name: &'a str) -> Self {
         Self {
             name,
@@ -148,7 +148,7 @@ impl Access<'_> {
             | Payload::AuthRoleList(_)
             | Payload::AuthRoleGrantPermission(_)
             | Payload::AuthRoleRevokePermission(_) => self.check_root(),
-            // Open to all, proposed by members themselves, or checked only by the member that takes the call.
+            // Unrestricted, internal, or checked only by the member that receives the call.
             Payload::AuthStatus(_)
             | Payload::Authenticate(_)
             | Payload::Compaction(_)

@@ -26,7 +26,7 @@ impl AuthStore {
         if !root.has_role(ROOT) {
             return Err(RequestError::RootRoleNotExist);
         }
-        // The only change that keeps the revision.
+        // The only change that does not increment the auth revision.
         self.status.enabled = true;
         info!("enabled authentication");
         Ok(())
@@ -175,7 +175,7 @@ impl AuthStore {
         Ok(())
     }
 
-    /// Refuses a change that would leave a cluster with authentication without its administrator.
+    /// Rejects removal of the root user or role while authentication is enabled.
     fn protect_root(&self, removes_root: bool) -> Outcome {
         if self.status.enabled && removes_root {
             return Err(RequestError::InvalidAuthManagement);

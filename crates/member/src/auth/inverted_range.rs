@@ -72,8 +72,8 @@ fn insert(tree: &mut Tree, range: KeyRange) {
 
 /// Makes the child on `side` the root of `tree`.
 fn rotate_up(tree: &mut Tree, side: usize) {
-    let mut parent = tree.take().expect("a red node has this parent");
-    let mut child = parent.children[side].take().expect("this child is red");
+    let mut parent = tree.take().expect("a rotated subtree has a root");
+    let mut child = parent.children[side].take().expect("the rotated child exists");
     parent.children[side] = child.children[1 - side].take();
     child.children[1 - side] = Some(parent);
     *tree = Some(child);

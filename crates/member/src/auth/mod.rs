@@ -1,8 +1,8 @@
 //! Users, roles and permissions: the replicated half of authentication.
 //!
-//! The member that takes a call finds out who is calling and writes that [`Principal`] into the header of the log
-//! entry. Every member checks the entry against its [`AuthStore`] when it applies it, so all reach the same verdict.
-//! Reads are checked against the store of the view that they read. Both go through [`Access`].
+//! The member that receives a call identifies the caller and writes that [`Principal`] into the log entry's
+//! header. Every member checks the entry against its [`AuthStore`] when applying it, so all reach the same
+//! verdict. Reads are checked against the store in their view. Both use [`Access`].
 //!
 //! Permissions are looked up through the user's roles on every check. There is no per-user cache that a restart or a
 //! snapshot could leave stale.

@@ -1,4 +1,4 @@
-//! The two walks that make a file, in steps.
+//! Encodes a bolt database file in two incremental passes.
 
 use std::fmt;
 
@@ -12,28 +12,28 @@ use super::{Backend, Item, Length, Piece};
 type Pieces<'a> = Box<dyn Iterator<Item = Result<Piece<'a>, Damage>> + Send + 'a>;
 type Lengths<'a> = Box<dyn Iterator<Item = Result<Length, Damage>> + Send + 'a>;
 
-/// Room behind a blob for the pages that its last step adds, unless their values are long.
+/// Extra buffer capacity for the pages that overshoot the end of a chunk.
 const SPARE_BYTES: usize = 16 * 1024;
 
-/// Why no file can be made.
+/// Reasons a database file cannot be encoded.
 #[derive(Debug, Error)]
 pub enum BackendError {
-    /// The file cannot be made of this state.
+    /// The state does not fit the file format.
     #[error(transparent)]
     Write(#[from] WriteError),
-    /// A file that holds the state is damaged. The process must stop.
+    /// A segment is corrupt. The process must stop.
     #[error(transparent)]
     Damaged(#[from] Damage),
 }
 
-/// The first walk: where everything will lie.
+/// The first pass, which computes the page layout and file size.
 pub struct Sizing<'a> {
     lengths: Lengths<'a>,
     sizer: Sizer,
 }
 
 impl<'a> Sizing<'a> {
-    /// Before its first step.
+    /// Starts sizing `backend`.
     pub fn new(backend: &'a Backend) -> Self {
         Self {
             lengths: Box::new(backend.lengths()),
@@ -41,7 +41,7 @@ impl<'a> Sizing<'a> {
         }
     }
 
-    /// Looks at the lengths of up to `items_max` pairs. False when none is left, and the layout can be had.
+    /// Measures up to `items_max` items. Returns false when none are left.
     ///
     /// # Errors
     ///
@@ -69,30 +69,29 @@ impl<'a> Sizing<'a> {
 
 impl fmt::Debug for Sizing<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Sizing").finish_non_exhaustive()
+        f.debug_struct("BackendSizer").finish_non_exhaustive()
     }
 }
 
-/// The second walk: the bytes, cut into blobs.
+/// The second pass, which produces the file in chunks.
 ///
-/// It holds the blob that it is about to give out, and a page per level of a tree; a page is as long
-/// as the longest pair in it needs.
+/// Buffers one chunk, plus one page per tree level. A page grows to fit its largest pair.
 pub struct Encoding<'a> {
     pieces: Pieces<'a>,
     /// None once all is written.
     writer: Option<Writer<Vec<u8>>>,
-    /// Bytes at the front of what is written that were given out: long values are copied out of it in pieces.
+    /// Length of the output prefix that has been returned already. Large values span several chunks.
     given: usize,
     /// The end of the file, once all is written.
     rest: Vec<u8>,
 }
 
 impl<'a> Encoding<'a> {
-    /// Before its first blob. `layout` is of the same backend.
+    /// Starts encoding. `layout` must have been computed from the same backend.
     ///
     /// # Errors
     ///
-    /// None while the output is memory; the type is shared with the other calls.
+    /// Never in practice, because the output is in memory.
     pub fn new(backend: &'a Backend, layout: Layout) -> Result<Self, WriteError> {
         Ok(Self {
             pieces: Box::new(backend.pieces()),
@@ -102,20 +101,18 @@ impl<'a> Encoding<'a> {
         })
     }
 
-    /// The next blob: `bytes` long, but for the last one, which may be shorter. None at the end of
-    /// the file.
+    /// Returns the next `bytes` bytes (fewer for the last chunk), or `None` at the end of the file.
     ///
     /// # Errors
     ///
-    /// [`WriteError::Layout`] when the layout is of another backend, or damage; blobs given out are
-    /// no file.
+    /// [`WriteError::Layout`] if the layout belongs to another backend, or corruption. Earlier chunks must
+    /// then be discarded.
     pub fn blob(&mut self, bytes: usize) -> Result<Option<Bytes>, BackendError> {
         let blob = self.blob_for(bytes, Vec::new())?;
         Ok(blob.map(Bytes::from))
     }
 
-    /// The same, with a buffer for what comes behind the blob: memory that was used before costs less
-    /// than new one.
+    /// Like [`Encoding::blob`], but reuses the allocation of `buffer`.
     ///
     /// # Errors
     ///
@@ -155,14 +152,14 @@ impl<'a> Encoding<'a> {
                 }
             }
         }
-        let behind = self.rest.split_off(bytes.min(self.rest.len()));
-        let last = std::mem::replace(&mut self.rest, behind);
+        let remaining = self.rest.split_off(bytes.min(self.rest.len()));
+        let last = std::mem::replace(&mut self.rest, remaining);
         Ok((!last.is_empty()).then_some(last))
     }
 }
 
 impl fmt::Debug for Encoding<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Encoding").finish_non_exhaustive()
+        f.debug_struct("BackendEncoder").finish_non_exhaustive()
     }
 }

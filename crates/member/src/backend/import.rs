@@ -1,12 +1,11 @@
-//! The way back: from etcd's database file to the state of a member.
+//! Reads a member's state from etcd's database file.
 //!
-//! [`Imported::read`] takes everything but the keys, which are few pairs; [`Changes`] streams the
-//! history, one change at a time, because a file may be larger than memory should be asked for.
-//! Files of 3.4 to 3.7 are understood: an older one lacks fields (the term before 3.5, the storage
-//! version before 3.6) and never has others.
+//! [`Imported::read`] loads everything except the keys. [`Changes`] streams the key history, which may not
+//! fit in memory. Files from etcd 3.4 to 3.7 are supported; older ones only lack fields (the term before 3.5,
+//! the storage version before 3.6).
 //!
-//! Nothing is taken on trust. What is not as an official server writes it is refused with the
-//! place in the file; [`bolt`] has checked the pages before.
+//! The file is untrusted. [`bolt`] validates its pages, and this module rejects content that etcd would not
+//! write, reporting its position.
 //!
 //! [`bolt`]: kvorum_storage::bolt
 
@@ -27,42 +26,42 @@ use crate::auth;
 use crate::cluster::{Change as MemberChange, Member};
 use crate::read_view::ClusterState;
 
-/// Why a file cannot be taken in.
+/// Reasons a database file cannot be imported.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
     /// The file is damaged or cannot be read.
     #[error(transparent)]
     File(#[from] ReadError),
-    /// A bucket that every server makes is missing.
+    /// A required bucket is missing.
     #[error("no bucket {0:?}: this is not the database of an etcd server")]
     NoBucket(String),
-    /// A pair is not what an official server writes.
+    /// A key-value pair is invalid.
     #[error("pair {number} of bucket {bucket:?}, on the page at offset {offset}: {damage}")]
     Pair {
         /// Name of the bucket.
         bucket: String,
-        /// Which of its pairs, from 0.
+        /// Zero-based position in the bucket.
         number: u64,
-        /// Where the page begins in the file, in bytes.
+        /// Byte offset of the page in the file.
         offset: u64,
-        /// What is wrong.
+        /// The cause.
         damage: PairDamage,
     },
 }
 
-/// What is wrong with a pair.
+/// Reasons a key-value pair in a bucket is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum PairDamage {
-    /// A key or a number does not have its form.
+    /// A key or number is malformed.
     #[error(transparent)]
     Schema(#[from] SchemaError),
-    /// A message does not decode.
+    /// Invalid protobuf.
     #[error(transparent)]
     Message(#[from] DecodeError),
-    /// A JSON text does not decode.
+    /// Invalid JSON.
     #[error(transparent)]
     Json(#[from] serde_json::Error),
-    /// A text has no meaning here.
+    /// A string is not UTF-8 or cannot be parsed.
     #[error("unreadable value {0:?}")]
     Text(String),
     /// Two parts of a pair, or two pairs, contradict each other.
@@ -70,18 +69,18 @@ pub enum PairDamage {
     Contradiction(&'static str),
 }
 
-/// What a file says beside its keys.
+/// The contents of a database file, except for the keys.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Imported {
     /// The last log entry that the file contains; 0 in a file whose server never applied one.
     pub applied: LogIndex,
-    /// The term of that entry; 0 when it was not written down (before 3.5).
+    /// The term of that entry; 0 before etcd 3.5.
     pub term: Term,
     /// The format of the file, such as `3.7.0`; none before 3.6.
     pub storage_version: Option<String>,
-    /// The last compaction that was begun; -1 for none. What it makes superfluous may be there.
+    /// The last scheduled compaction, or -1. Its records may still be in the file.
     pub scheduled_compact: i64,
-    /// The last compaction that was carried out; -1 for none.
+    /// The last finished compaction, or -1.
     pub finished_compact: i64,
     /// The leases, in the order of the file.
     pub leases: Vec<leasepb::Lease>,
@@ -90,7 +89,7 @@ pub struct Imported {
 }
 
 impl Default for Imported {
-    /// What a file without a pair would say.
+    /// The metadata of an empty file.
     fn default() -> Self {
         Self {
             applied: LogIndex(0),
@@ -125,19 +124,18 @@ impl Imported {
         Ok(imported)
     }
 
-    /// The store revision up to which history is forgotten; -1 for none. An official server ends a
-    /// compaction that was begun as soon as it opens the file, so it counts.
+    /// The compacted revision, or -1. A scheduled compaction counts, because etcd finishes it on startup.
     pub fn compact_revision(&self) -> i64 {
         self.scheduled_compact.max(self.finished_compact)
     }
 
-    /// The newest store revision, given that of the last change in the file (0 for none). What a
-    /// compaction removed may have been newer.
+    /// The store revision, given the revision of the file's last record (0 if none). A compaction may have
+    /// removed newer records.
     pub fn current_revision(&self, last_change: i64) -> i64 {
         last_change.max(self.compact_revision()).max(REVISION_FIRST)
     }
 
-    /// Takes in a pair of a bucket other than that of the keys.
+    /// Imports a pair from any bucket except `key`.
     pub(crate) fn pair(
         &mut self,
         bucket: &[u8],
@@ -158,7 +156,7 @@ impl Imported {
             schema::MEMBERS => {
                 let member: Member = serde_json::from_slice(value)?;
                 if schema::decode_member_key(key)? != member.id() {
-                    return Err(PairDamage::Contradiction("a member under another's id"));
+                    return Err(PairDamage::Contradiction("member ID does not match its key"));
                 }
                 self.cluster.roster.apply(MemberChange::Add(member));
                 Ok(())
@@ -167,7 +165,7 @@ impl Imported {
                 let id = schema::decode_member_key(key)?;
                 if self.cluster.roster.member(id).is_some() {
                     return Err(PairDamage::Contradiction(
-                        "a member that was removed is there",
+                        "member is listed as both active and removed",
                     ));
                 }
                 self.cluster.roster.apply(MemberChange::Remove(id));
@@ -187,7 +185,7 @@ impl Imported {
             meta::SCHEDULED_COMPACT => self.scheduled_compact = RevisionKey::decode(value)?.main,
             meta::FINISHED_COMPACT => self.finished_compact = RevisionKey::decode(value)?.main,
             meta::STORAGE_VERSION => self.storage_version = Some(text(value)?),
-            // The voters follow from the members. After a restore this field names the old ones.
+            // `confState` is ignored: it is stale after a restore, and the membership gives the voters.
             _ => {}
         }
         Ok(())
@@ -196,7 +194,7 @@ impl Imported {
     fn lease(&mut self, key: &[u8], value: &[u8]) -> Result<(), PairDamage> {
         let lease = leasepb::Lease::decode(value)?;
         if schema::decode_lease_key(key)?.0 != lease.id {
-            return Err(PairDamage::Contradiction("a lease under another's id"));
+            return Err(PairDamage::Contradiction("lease ID does not match its key"));
         }
         self.leases.push(lease);
         Ok(())
@@ -243,22 +241,21 @@ struct RunningDowngrade {
     enabled: bool,
 }
 
-/// One change of one key, as the file has it.
+/// A record of the `key` bucket.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Change {
-    /// Where in the history.
+    /// The revision of the change.
     pub revision: Revision,
     /// Whether the key was deleted.
     pub is_tombstone: bool,
-    /// The pair; of a delete the key alone. All empty in the one change that raises the revision
-    /// of a restored member (`snapshot restore --bump-revision`).
+    /// The key-value pair; only the key for a tombstone. Empty in the marker record written by `snapshot
+    /// restore --bump-revision`.
     pub pair: KeyValue,
-    /// The value in the file: the pair, encoded.
+    /// The encoded pair, as stored in the file.
     pub stored: Bytes,
 }
 
-/// The history in a file: revisions ascend, also those that a compaction which was not carried out
-/// makes superfluous. Not an `Iterator`, because each step may fail.
+/// Reads the key history in revision order, including records of an unfinished compaction.
 #[derive(Debug)]
 pub struct Changes<'r, S> {
     pairs: Pairs<'r, S>,
@@ -267,7 +264,7 @@ pub struct Changes<'r, S> {
 }
 
 impl<'r, S: Source> Changes<'r, S> {
-    /// Before the oldest change.
+    /// Starts at the oldest record.
     ///
     /// # Errors
     ///
@@ -283,11 +280,11 @@ impl<'r, S: Source> Changes<'r, S> {
         })
     }
 
-    /// The next change; none behind the newest.
+    /// Returns the next record, or `None` at the end.
     ///
     /// # Errors
     ///
-    /// [`ImportError`]. The walk is over then.
+    /// [`ImportError`]. The reader must not be used afterwards.
     #[expect(
         clippy::should_implement_trait,
         reason = "each step may fail, which for loops would hide"
@@ -321,20 +318,20 @@ fn change(key: &[u8], value: &[u8], last: Option<Revision>) -> Result<Change, Pa
     let revision = Revision { main, sub };
     let stored = shared(value);
     let pair = KeyValue::decode(stored.clone())?;
-    // Keys ascend as bytes; only a put and a delete at one place could still follow each other.
+    // Bucket order is already checked, but a put and a tombstone could still share a revision.
     if last.is_some_and(|last| last >= revision) {
         return Err(PairDamage::Contradiction("two changes at one revision"));
     }
     let raises_revision = stored.is_empty() && !tombstone;
     if pair.key.is_empty() && !raises_revision {
-        return Err(PairDamage::Contradiction("a change without a key"));
+        return Err(PairDamage::Contradiction("record without a key"));
     }
     if !tombstone && !raises_revision {
         if pair.mod_revision != main {
-            return Err(PairDamage::Contradiction("a pair of another revision"));
+            return Err(PairDamage::Contradiction("mod revision does not match the record's key"));
         }
         if pair.version < 1 || !(0..=main).contains(&pair.create_revision) {
-            return Err(PairDamage::Contradiction("a pair with impossible versions"));
+            return Err(PairDamage::Contradiction("invalid version or create revision"));
         }
     }
     Ok(Change {
@@ -345,11 +342,11 @@ fn change(key: &[u8], value: &[u8], last: Option<Revision>) -> Result<Change, Pa
     })
 }
 
-/// Gives every pair of a bucket away; a bucket that is missing has none.
+/// A missing bucket is treated as empty.
 fn each<S: Source>(
     file: &Reader<S>,
     bucket_name: &[u8],
-    mut take: impl FnMut(&[u8], &[u8]) -> Result<(), PairDamage>,
+    mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), PairDamage>,
 ) -> Result<(), ImportError> {
     let Some(bucket) = file.bucket(bucket_name)? else {
         return Ok(());
@@ -357,11 +354,11 @@ fn each<S: Source>(
     let mut pairs = file.pairs(&bucket)?;
     let mut number = 0;
     loop {
-        let taken = match pairs.next()? {
-            Some((key, value)) => take(key, value),
+        let result = match pairs.next()? {
+            Some((key, value)) => visit(key, value),
             None => return Ok(()),
         };
-        taken.map_err(|damage| ImportError::Pair {
+        result.map_err(|damage| ImportError::Pair {
             bucket: name(bucket_name),
             number,
             offset: pairs.page_offset(),

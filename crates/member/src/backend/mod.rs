@@ -1,33 +1,29 @@
-//! The state of a member as etcd's database file.
+//! Exports a member's state as etcd's database file.
 //!
-//! # Theory
+//! # Overview
 //!
-//! Official etcd keeps all replicated state of a member in one file: buckets of key-value pairs, by
-//! name ([`schema`] has the names, `docs/formats/bolt.md` the bytes). Ours lives in memory, and this
-//! room says what of it stands where in such a file. [`Backend`] is that state at one applied log
-//! entry; it never changes, so writes go on while it is read. [`Sizing`] and [`Encoding`] walk it in the
-//! order of the file:
+//! etcd stores all replicated state in one file of named buckets (see [`schema`] and `docs/formats/bolt.md`).
+//! This module maps our state onto those buckets. A [`Backend`] is the immutable state at one applied entry,
+//! so writes continue while it is exported.
 //!
 //! | bucket | from |
 //! |---|---|
-//! | `key` | every record that exists: history above the compacted revision, and what it kept |
-//! | `lease` | the grants, with the rest of a lifetime where one was written down |
+//! | `key` | every record that has not been compacted away |
+//! | `lease` | the grants, with their remaining TTL if it was checkpointed |
 //! | `members`, `members_removed`, `cluster`, `alarm`, `auth` | [`ClusterState`] |
 //! | `authRoles`, `authUsers` | [`AuthStore`](crate::auth::AuthStore) |
 //! | `meta` | the applied entry, its term, the voters, the compacted revision, the version |
 //!
-//! A file needs two walks over the same state: [`Sizing`] learns where the pages end, and so how
-//! long the file is; [`Encoding`] makes its bytes. Both go in steps whose size the caller chooses.
-//! [`import`] is the way back.
+//! Exporting takes two passes: [`Sizing`] computes the page layout and file size, then [`Encoding`] produces
+//! the bytes. The caller chooses the step size of both. [`import`] does the reverse.
 //!
 //! # Invariants
 //!
-//! - Keys, leases and everything else in a [`Backend`] are from the same applied entry: it is taken
-//!   from the apply machine between two inputs.
-//! - The compacted revision stands in the file as a finished compaction, because records that are
-//!   compacted away and not yet removed are not in it.
-//! - Keys of a bucket ascend as bytes. That is not the order of the ids in them: a negative lease
-//!   comes behind the positive ones, and member `a` behind member `10`.
+//! - Everything in a [`Backend`] is from the same applied entry.
+//! - The compacted revision is recorded as finished, because compacted records are left out even if they have
+//!   not been removed yet.
+//! - Bucket keys are sorted bytewise, not by ID: negative leases follow positive ones, and member `a` follows
+//!   member `10`.
 //!
 //! [`ClusterState`]: crate::apply::ClusterState
 
@@ -56,23 +52,23 @@ use crate::read_view::ReadView;
 pub use encode::{BackendError, Encoding, Sizing};
 pub use v2_store::StoreError;
 
-/// The replicated state at one applied entry, as it goes into a file.
+/// The replicated state at one applied entry, ready to be exported.
 #[derive(Clone, Debug)]
 pub struct Backend {
     view: ReadView,
-    /// In the order of their keys.
+    /// In bucket order.
     leases: Vec<leasepb::Lease>,
-    /// Of the server that is to read the file.
+    /// The version of the server that will read the file.
     version: Version,
 }
 
-/// The version that brought the term and the voters into the file.
+/// The first version that stores the term and the voters.
 const WITH_TERM: Version = minor(5);
-/// The version that brought the version into the file.
+/// The first version that stores `storageVersion`.
 const WITH_VERSION: Version = minor(6);
 
-/// The version of the format in which members of a cluster of this version store their data. 3.5 is
-/// the oldest that has a version, and that of a cluster which has not decided yet.
+/// The storage version for a cluster version. The minimum is 3.5, which also applies while the cluster
+/// version is undecided.
 ///
 /// Source: etcd v3.7.1, `server/etcdserver/version/monitor.go` (`UpdateStorageVersionIfNeeded`),
 /// `server/storage/schema/schema.go` (`UnsafeDetectSchemaVersion`).
@@ -91,12 +87,12 @@ const fn minor(minor: u64) -> Version {
     }
 }
 
-/// What comes next in a file.
+/// An element of a database file, in file order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item {
-    /// A bucket begins; what follows is in it. Names ascend, and every bucket of etcd comes.
+    /// The start of a bucket. All of etcd's buckets appear, sorted by name.
     Bucket(&'static [u8]),
-    /// A pair of the bucket begun last. Keys ascend.
+    /// A pair of the current bucket, in key order.
     Pair {
         /// Never empty.
         key: Vec<u8>,
@@ -105,21 +101,19 @@ pub enum Item {
     },
 }
 
-/// What comes next in a file, where it lies.
+/// Like [`Item`], but borrows key records instead of copying them.
 #[derive(Clone, Debug)]
 pub(crate) enum Piece<'a> {
-    /// Of any bucket but that of the keys.
     Item(Item),
-    /// A pair of the bucket of the keys.
+    /// A record of the `key` bucket.
     Change { key: RevisionKey, pair: &'a [u8] },
 }
 
-/// How long what comes next in a file is.
+/// The size of an [`Item`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Length {
-    /// A bucket begins, as [`Item::Bucket`].
     Bucket(&'static [u8]),
-    /// Bytes of a pair, as [`Item::Pair`].
+    /// Lengths in bytes.
     Pair { key: usize, value: usize },
 }
 
@@ -136,7 +130,7 @@ impl Length {
 }
 
 impl Backend {
-    /// The state of a view and of the leases at the same entry.
+    /// `view` and `grants` must be from the same entry.
     ///
     /// Leases are copied here, 24 bytes each. Read views are published once per batch of entries and
     /// do not contain them, so that puts do not pay for snapshots. A hundred thousand leases take
@@ -149,27 +143,26 @@ impl Backend {
         }
     }
 
-    /// The newest store revision in it.
+    /// The current store revision.
     pub fn revision(&self) -> i64 {
         self.view.keys.current_revision()
     }
 
-    /// The v2 data that waits for its import.
+    /// The v2 data that has not been imported yet.
     pub(crate) fn legacy_v2(&self) -> Option<&LegacyStore> {
         self.view.unimported_v2().map(|store| &**store)
     }
 
-    /// The keys of it.
     pub(crate) fn keys(&self) -> &View {
         &self.view.keys
     }
 
-    /// Where it stands in the log, as a message with a snapshot says it.
+    /// The index, term and configuration for a Raft snapshot.
     pub fn metadata(&self) -> raftpb::SnapshotMetadata {
-        let roster = &self.view.cluster.roster;
-        let learners = roster.members().filter(|member| member.is_learner);
+        let membership = &self.view.cluster.roster;
+        let learners = membership.members().filter(|member| member.is_learner);
         let conf_state = raftpb::ConfState {
-            voters: roster.voters().map(id_of).collect(),
+            voters: membership.voters().map(id_of).collect(),
             learners: learners.map(id_of).collect(),
             auto_leave: Some(false),
             ..Default::default()
@@ -181,7 +174,7 @@ impl Backend {
         }
     }
 
-    /// Version of the file, as it stands in it; empty for formats before 3.6.
+    /// The file's `storageVersion`; empty before 3.6.
     pub fn version(&self) -> String {
         if self.version < WITH_VERSION {
             return String::new();
@@ -189,22 +182,21 @@ impl Backend {
         self.version.to_string()
     }
 
-    /// The same as a server of this version writes it down, from 3.4 on: without the fields that
-    /// came later, and of a cluster that is not newer.
+    /// Targets the format of etcd `version` (3.4 or later): omits newer fields and caps the cluster version.
     pub fn written_for(mut self, version: Version) -> Self {
         self.version = version.of_cluster().min(STORAGE_VERSION);
         self
     }
 
-    /// The same in the format of the cluster's version, which all members and their tools can read.
-    /// A member refuses to start on a file of a newer version than its own.
+    /// Targets the format of the cluster version, which every member can read. etcd refuses to start on a
+    /// file newer than itself.
     pub fn written_for_cluster(mut self) -> Self {
         self.version = storage_version(self.view.cluster.version);
         self
     }
 
-    /// The snapshot as official members store it and send it to each other beside the database:
-    /// with the membership in the form of the version 2 API, and for 3.4 and 3.5 with clients' v2 data.
+    /// The Raft snapshot that etcd stores and sends along with the database. It holds the membership as a v2
+    /// store and, for 3.4 and 3.5, clients' v2 data.
     pub fn raft_snapshot(&self) -> raftpb::Snapshot {
         let mut store = v2_store::encode(&self.view.cluster.roster, self.cluster_version());
         if let Some(legacy) = self.legacy_v2() {
@@ -218,26 +210,24 @@ impl Backend {
         }
     }
 
-    /// Everything in the order of the file. The same with each call. A record can fail to be read
-    /// when the file that holds it is damaged; then the process must stop.
+    /// All items in file order. An error means that a segment is corrupt and the process must stop.
     pub(crate) fn pieces(&self) -> impl Iterator<Item = Result<Piece<'_>, Damage>> + Send {
-        let around = |item: Item| Ok(Piece::Item(item));
+        let wrap = |item: Item| Ok(Piece::Item(item));
         self.before_keys()
             .chain(bucket(schema::KEY, []))
-            .map(around)
+            .map(wrap)
             .chain(self.changes())
-            .chain(self.behind_keys().map(around))
+            .chain(self.behind_keys().map(wrap))
     }
 
-    /// How long each of them is. The records are not compared with their checksums, so the lengths may be wrong
-    /// where the items themselves meet damage.
+    /// The lengths of all items. Checksums are not verified, so lengths of corrupt records may be wrong.
     pub(crate) fn lengths(&self) -> impl Iterator<Item = Result<Length, Damage>> + Send {
-        let around = |item: Item| Ok(Length::of(&item));
+        let measure = |item: Item| Ok(Length::of(&item));
         self.before_keys()
             .chain(bucket(schema::KEY, []))
-            .map(around)
+            .map(measure)
             .chain(self.lengths_of_changes())
-            .chain(self.behind_keys().map(around))
+            .chain(self.behind_keys().map(measure))
     }
 
     fn lengths_of_changes(&self) -> impl Iterator<Item = Result<Length, Damage>> + Send {
@@ -250,7 +240,7 @@ impl Backend {
         })
     }
 
-    /// The same without the bucket of the keys.
+    /// All items except the `key` bucket.
     pub fn items_without_keys(&self) -> impl Iterator<Item = Item> {
         self.before_keys().chain(self.behind_keys())
     }
@@ -276,7 +266,7 @@ impl Backend {
         sorted(raised.iter().map(|alarm| (alarm.encode_to_vec(), vec![])))
     }
 
-    /// Until authentication is switched on, official members write down the revision alone.
+    /// etcd stores only the revision until authentication is enabled.
     ///
     /// Source: etcd v3.7.1, `server/auth/store.go` (`NewAuthStore`).
     fn auth(&self) -> Vec<Item> {
@@ -289,7 +279,7 @@ impl Backend {
         sorted(enabled.into_iter().chain([revision]))
     }
 
-    /// A server refuses a cluster that is newer than itself.
+    /// Capped, because a server rejects a cluster version newer than its own.
     fn cluster_version(&self) -> Option<Version> {
         let version = self.view.cluster.version;
         version.map(|version| version.min(self.version))
@@ -375,20 +365,20 @@ impl Backend {
         sorted(pairs.into_iter().map(|(key, value)| (key.to_vec(), value)))
     }
 
-    /// The configuration of raft follows from the roster: a change enters both with one entry.
+    /// Derived from the membership, which changes in the same entry as Raft's configuration.
     fn conf_state(&self) -> Vec<u8> {
-        let roster = &self.view.cluster.roster;
-        let learners = roster.members().filter(|member| member.is_learner);
+        let membership = &self.view.cluster.roster;
+        let learners = membership.members().filter(|member| member.is_learner);
         json(&ConfState {
-            voters: roster.voters().map(id_of).collect(),
+            voters: membership.voters().map(id_of).collect(),
             learners: learners.map(id_of).collect(),
             auto_leave: false,
         })
     }
 }
 
-/// The JSON of `raftpb.ConfState` as official 3.7.1 writes it. Joint configurations never come up, so
-/// two of its lists are always empty and do not stand here, and nothing leaves one by itself.
+/// `raftpb.ConfState` as etcd 3.7.1 serializes it. Joint consensus is never used, so its two lists are
+/// omitted and `auto_leave` is false.
 #[derive(Serialize)]
 struct ConfState {
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -407,8 +397,7 @@ struct RunningDowngrade<'a> {
 }
 
 fn json(value: &impl Serialize) -> Vec<u8> {
-    // A struct of strings and numbers has no way to fail.
-    serde_json::to_vec(value).expect("numbers and texts always have a JSON form")
+    serde_json::to_vec(value).expect("strings and numbers always serialize")
 }
 
 fn revision_key(stored: &Stored<'_>) -> RevisionKey {
@@ -423,7 +412,6 @@ fn id_of(member: &Member) -> u64 {
     member.id().0
 }
 
-/// The leases in the order of their keys.
 fn leases(grants: &Grants) -> Vec<leasepb::Lease> {
     let mut leases = Vec::with_capacity(grants.len());
     leases.extend(grants.iter().map(|(id, grant)| leasepb::Lease {
@@ -431,7 +419,7 @@ fn leases(grants: &Grants) -> Vec<leasepb::Lease> {
         ttl: grant.ttl_seconds,
         remaining_ttl: grant.remaining_seconds,
     }));
-    // Their bytes sort as unsigned numbers do.
+    // Bucket keys sort like unsigned integers, so negative IDs come last.
     let negative = leases.partition_point(|lease| lease.id < 0);
     leases.rotate_left(negative);
     leases
@@ -451,7 +439,6 @@ fn bucket(
     std::iter::once(Item::Bucket(name)).chain(pairs)
 }
 
-/// The pairs of a small bucket, keys ascending.
 fn sorted(pairs: impl Iterator<Item = (Vec<u8>, Vec<u8>)>) -> Vec<Item> {
     let mut pairs: Vec<_> = pairs.collect();
     pairs.sort_unstable();

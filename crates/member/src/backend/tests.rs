@@ -1,4 +1,4 @@
-//! What of the state stands where, and that a file is made from one state.
+//! Tests for the content and consistency of exported database files.
 
 mod import;
 
@@ -84,36 +84,36 @@ fn put(key: &'static str, value: &[u8]) -> PutRequest {
     }
 }
 
-fn file(backend: &Backend, blob_bytes: usize) -> Vec<Vec<u8>> {
+fn file(backend: &Backend, chunk_bytes: usize) -> Vec<Vec<u8>> {
     let mut sizing = Sizing::new(backend);
     while sizing.step(1).unwrap() {}
     let layout = sizing.finish().unwrap();
     let mut encoding = Encoding::new(backend, layout).unwrap();
-    let mut blobs = Vec::new();
-    while let Some(blob) = encoding.blob(blob_bytes).unwrap() {
-        blobs.push(blob.to_vec());
+    let mut chunks = Vec::new();
+    while let Some(blob) = encoding.blob(chunk_bytes).unwrap() {
+        chunks.push(blob.to_vec());
     }
-    assert_eq!(encoding.blob(blob_bytes).unwrap(), None, "the end stays");
-    let length: usize = blobs.iter().map(Vec::len).sum();
-    assert_eq!(length as u64, layout.file_bytes(), "the length foretold");
-    blobs
+    assert_eq!(encoding.blob(chunk_bytes).unwrap(), None, "no chunk after the end");
+    let length: usize = chunks.iter().map(Vec::len).sum();
+    assert_eq!(length as u64, layout.file_bytes(), "size must match the layout");
+    chunks
 }
 
-/// The content of the file, a line per bucket and per pair, what is no text in hexadecimal digits.
+/// One line per bucket and per pair.
 fn show(backend: &Backend) -> String {
     let file = file(backend, usize::MAX).concat();
     let reader = bolt::Reader::open(file.as_slice()).unwrap();
-    let mut shown = String::new();
+    let mut dump = String::new();
     let mut buckets = reader.buckets().unwrap();
     while let Some(bucket) = buckets.next().unwrap() {
-        writeln!(shown, "{}", text(bucket.name())).unwrap();
+        writeln!(dump, "{}", text(bucket.name())).unwrap();
         let mut pairs = reader.pairs(&bucket).unwrap();
         while let Some((key, value)) = pairs.next().unwrap() {
             let pair = format!("  {} = {}", text(key), text(value));
-            writeln!(shown, "{}", pair.trim_end()).unwrap();
+            writeln!(dump, "{}", pair.trim_end()).unwrap();
         }
     }
-    shown
+    dump
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -124,8 +124,8 @@ fn text(bytes: &[u8]) -> String {
 }
 
 #[track_caller]
-fn check(world: &World, expected: &str) {
-    let shown = show(&Backend::new(&world.0));
+fn check(fixture: &World, expected: &str) {
+    let shown = show(&Backend::new(&fixture.0));
     let expected: Vec<_> = expected
         .lines()
         .map(|line| line.strip_prefix("        ").unwrap_or(line))
@@ -163,7 +163,7 @@ fn an_empty_member_has_every_bucket() {
 
 #[test]
 fn state_beside_keys_stands_in_its_bucket_in_order_of_bytes() {
-    let mut world = World::new();
+    let mut fixture = World::new();
     let member = |id, learner| Member::new(MemberId(id), vec![format!("http://m:{id}")], learner);
     for (id, learner) in [
         (0xa, false),
@@ -172,12 +172,12 @@ fn state_beside_keys_stands_in_its_bucket_in_order_of_bytes() {
         (0xc, false),
         (0x11, false),
     ] {
-        world.change(&Change::Add(member(id, learner)));
+        fixture.change(&Change::Add(member(id, learner)));
     }
     for id in [0xc, 0x11] {
-        world.change(&Change::Remove(MemberId(id)));
+        fixture.change(&Change::Remove(MemberId(id)));
     }
-    world.apply(Payload::ClusterMemberAttrSet(ClusterMemberAttrSetRequest {
+    fixture.apply(Payload::ClusterMemberAttrSet(ClusterMemberAttrSetRequest {
         member_id: 0xa,
         member_attributes: Some(Attributes {
             name: "ten".to_owned(),
@@ -185,31 +185,31 @@ fn state_beside_keys_stands_in_its_bucket_in_order_of_bytes() {
         }),
     }));
     let ver = "3.7.0".to_owned();
-    world.apply(Payload::ClusterVersionSet(ClusterVersionSetRequest { ver }));
+    fixture.apply(Payload::ClusterVersionSet(ClusterVersionSetRequest { ver }));
     let (enabled, ver) = (true, "3.6.0".to_owned());
-    world.apply(Payload::DowngradeInfoSet(DowngradeInfoSetRequest {
+    fixture.apply(Payload::DowngradeInfoSet(DowngradeInfoSetRequest {
         enabled,
         ver,
     }));
     for id in [-2, 9, 1 << 40] {
-        world.grant(id, 1000);
+        fixture.grant(id, 1000);
     }
-    world.apply(Payload::LeaseCheckpoint(LeaseCheckpointRequest {
+    fixture.apply(Payload::LeaseCheckpoint(LeaseCheckpointRequest {
         checkpoints: vec![LeaseCheckpoint {
             id: 9,
             remaining_ttl: 77,
         }],
     }));
-    // Last: a corrupt cluster takes no leases.
+    // Alarms come last, because `CORRUPT` blocks lease grants.
     for alarm in [2, 1] {
-        world.apply(Payload::Alarm(AlarmRequest {
+        fixture.apply(Payload::Alarm(AlarmRequest {
             action: AlarmAction::Activate as i32,
             member_id: 0xa,
             alarm,
         }));
     }
     check(
-        &world,
+        &fixture,
         r#"
         alarm
           080a1001 =
@@ -245,16 +245,16 @@ fn state_beside_keys_stands_in_its_bucket_in_order_of_bytes() {
 #[test]
 fn file_has_the_format_of_the_version_of_the_cluster() {
     let check = |version: Option<&str>, expected: &[&str]| {
-        let mut world = World::new();
+        let mut fixture = World::new();
         if let Some(ver) = version.map(str::to_owned) {
-            world.apply(Payload::ClusterVersionSet(ClusterVersionSetRequest { ver }));
+            fixture.apply(Payload::ClusterVersionSet(ClusterVersionSetRequest { ver }));
         }
         let (enabled, ver) = (true, "3.6.0".to_owned());
-        world.apply(Payload::DowngradeInfoSet(DowngradeInfoSetRequest {
+        fixture.apply(Payload::DowngradeInfoSet(DowngradeInfoSetRequest {
             enabled,
             ver,
         }));
-        let shown = show(&Backend::new(&world.0).written_for_cluster());
+        let shown = show(&Backend::new(&fixture.0).written_for_cluster());
         let versions = ["clusterVersion", "storageVersion", "downgrade"];
         let versions = shown
             .lines()
@@ -276,24 +276,24 @@ fn file_has_the_format_of_the_version_of_the_cluster() {
 
 #[test]
 fn keys_stand_under_their_revisions_and_compacted_ones_are_not_there() {
-    let mut world = World::new();
-    world.put("a", b"1");
-    world.put("b", b"1");
+    let mut fixture = World::new();
+    fixture.put("a", b"1");
+    fixture.put("b", b"1");
     let puts = [("a", b"2"), ("c", b"2")].map(|(key, value)| RequestOp {
         request: Some(Request::RequestPut(put(key, value))),
     });
-    world.apply(Payload::Txn(TxnRequest {
+    fixture.apply(Payload::Txn(TxnRequest {
         success: puts.to_vec(),
         ..TxnRequest::default()
     }));
-    world.compact(4);
-    world.apply(Payload::DeleteRange(DeleteRangeRequest {
+    fixture.compact(4);
+    fixture.apply(Payload::DeleteRange(DeleteRangeRequest {
         key: "b".into(),
         ..DeleteRangeRequest::default()
     }));
-    assert!(world.0.compaction_pending(), "nothing was removed yet");
+    assert!(fixture.0.compaction_pending(), "nothing was removed yet");
     check(
-        &world,
+        &fixture,
         r#"
         alarm
         auth
@@ -322,40 +322,40 @@ fn keys_stand_under_their_revisions_and_compacted_ones_are_not_there() {
 
 #[test]
 fn blobs_are_one_file_however_it_is_cut() {
-    let mut world = World::new();
+    let mut fixture = World::new();
     for length in [3, 70_000, 0, 5_000] {
-        world.put("k", &vec![length as u8; length]);
+        fixture.put("k", &vec![length as u8; length]);
     }
-    let backend = Backend::new(&world.0);
+    let backend = Backend::new(&fixture.0);
     let whole = file(&backend, usize::MAX).concat();
-    for blob_bytes in [1, 4_095, 4_096, 32_768, whole.len()] {
-        let blobs = file(&backend, blob_bytes);
-        let (last, others) = blobs.split_last().unwrap();
-        assert!(others.iter().all(|blob| blob.len() == blob_bytes));
-        assert!((1..=blob_bytes).contains(&last.len()));
-        assert!(blobs.concat() == whole, "cut into {blob_bytes}");
+    for chunk_bytes in [1, 4_095, 4_096, 32_768, whole.len()] {
+        let chunks = file(&backend, chunk_bytes);
+        let (last, others) = chunks.split_last().unwrap();
+        assert!(others.iter().all(|chunk| chunk.len() == chunk_bytes));
+        assert!((1..=chunk_bytes).contains(&last.len()));
+        assert!(chunks.concat() == whole, "chunk size {chunk_bytes}");
     }
 }
 
 #[test]
 fn what_is_applied_later_is_not_in_the_file() {
-    let mut world = World::new();
-    world.grant(1, 10);
+    let mut fixture = World::new();
+    fixture.grant(1, 10);
     for number in 0..200_u8 {
-        world.put("k", &[number; 100]);
+        fixture.put("k", &[number; 100]);
     }
-    world.compact(50);
-    let backend = Backend::new(&world.0);
+    fixture.compact(50);
+    let backend = Backend::new(&fixture.0);
     let before = file(&backend, usize::MAX);
-    world.grant(2, 10);
-    world.put("other", b"1");
-    world.compact(150);
-    while world.0.compaction_pending() {
-        world.0.input(Input::CompactStep { records_max: 7 });
+    fixture.grant(2, 10);
+    fixture.put("other", b"1");
+    fixture.compact(150);
+    while fixture.0.compaction_pending() {
+        fixture.0.input(Input::CompactStep { records_max: 7 });
     }
     assert!(
         file(&backend, usize::MAX) == before,
-        "the state was taken before"
+        "later writes changed the export"
     );
-    assert!(file(&Backend::new(&world.0), usize::MAX) != before);
+    assert!(file(&Backend::new(&fixture.0), usize::MAX) != before);
 }

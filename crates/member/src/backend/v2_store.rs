@@ -1,4 +1,4 @@
-//! The membership as the store of the version 2 API.
+//! Encodes the membership as a v2 store.
 //!
 //! Official members up to 3.7 read this store from the snapshots that they receive and from their
 //! own `.snap` files. Releases before 3.6 take the members from it and not from the database, and
@@ -18,10 +18,10 @@ use crate::cluster::{Change, Member, Roster, Version};
 /// Capacity of the event history, whose empty slots are part of the JSON.
 const EVENTS: usize = 1000;
 
-/// The store of a cluster of this version, without user keys and without events.
-pub(crate) fn encode(roster: &Roster, version: Option<Version>) -> Value {
-    let mut below_members = BTreeMap::new();
-    for member in roster.members() {
+/// Builds a v2 store without client keys or events.
+pub(crate) fn encode(membership: &Roster, version: Option<Version>) -> Value {
+    let mut member_nodes = BTreeMap::new();
+    for member in membership.members() {
         let path = format!("/0/members/{:x}", member.id().0);
         let mut raft = json!({ "peerURLs": member.peer_urls });
         if member.is_learner {
@@ -33,26 +33,26 @@ pub(crate) fn encode(roster: &Roster, version: Option<Version>) -> Value {
             let attributes = json!({ "name": member.name, "clientURLs": member.client_urls });
             leaves.insert("attributes", leaf(&path, "attributes", attributes));
         }
-        below_members.insert(format!("{:x}", member.id().0), node(&path, json!(leaves)));
+        member_nodes.insert(format!("{:x}", member.id().0), node(&path, json!(leaves)));
     }
-    let mut below_cluster = BTreeMap::from([("members", node("/0/members", json!(below_members)))]);
+    let mut cluster_nodes = BTreeMap::from([("members", node("/0/members", json!(member_nodes)))]);
     if let Some(version) = version {
         let version = text_leaf("/0/version", version.to_string());
-        below_cluster.insert("version", version);
+        cluster_nodes.insert("version", version);
     }
     let mut removed = BTreeMap::new();
-    for id in roster.removed() {
+    for id in membership.removed() {
         let id = format!("{:x}", id.0);
         let path = format!("/0/removed_members/{id}");
         removed.insert(id, text_leaf(&path, String::new()));
     }
     if !removed.is_empty() {
-        below_cluster.insert(
+        cluster_nodes.insert(
             "removed_members",
             node("/0/removed_members", json!(removed)),
         );
     }
-    let root = json!({ "0": node("/0", json!(below_cluster)), "1": node("/1", json!({})) });
+    let root = json!({ "0": node("/0", json!(cluster_nodes)), "1": node("/1", json!({})) });
     json!({
         "Root": node("/", root),
         "WatcherHub": { "EventHistory": {
@@ -65,14 +65,14 @@ pub(crate) fn encode(roster: &Roster, version: Option<Version>) -> Value {
     })
 }
 
-/// Why a store cannot be read.
+/// Reasons a v2 store cannot be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// It is no JSON, or that of a member is none.
-    #[error("state of the version 2 API: {0}")]
+    /// The store or a member's attributes are invalid JSON.
+    #[error("invalid v2 store: {0}")]
     Json(#[from] serde_json::Error),
-    /// A member has an id that is no number.
-    #[error("state of the version 2 API: unreadable member id {0:?}")]
+    /// A member ID is not a hexadecimal number.
+    #[error("invalid v2 store: cannot parse member ID {0:?}")]
     Id(String),
 }
 
@@ -85,7 +85,7 @@ pub(crate) fn decode(store: &[u8]) -> Result<Roster, StoreError> {
     let store: Value = serde_json::from_slice(store)?;
     let cluster = &store["Root"]["Children"]["0"]["Children"];
     let children = |name: &str| cluster[name]["Children"].as_object().into_iter().flatten();
-    let mut roster = Roster::new();
+    let mut membership = Roster::new();
     for (id, member) in children("members") {
         let mut fields = Map::from_iter([("id".to_owned(), decode_id(id)?.into())]);
         for leaf in ["raftAttributes", "attributes"] {
@@ -94,20 +94,20 @@ pub(crate) fn decode(store: &[u8]) -> Result<Roster, StoreError> {
             }
         }
         let member: Member = serde_json::from_value(fields.into())?;
-        roster.apply(Change::Add(member));
+        membership.apply(Change::Add(member));
     }
     for (id, _) in children("removed_members") {
-        roster.apply(Change::Remove(MemberId(decode_id(id)?)));
+        membership.apply(Change::Remove(MemberId(decode_id(id)?)));
     }
-    Ok(roster)
+    Ok(membership)
 }
 
 fn decode_id(text: &str) -> Result<u64, StoreError> {
     u64::from_str_radix(text, 16).map_err(|_| StoreError::Id(text.to_owned()))
 }
 
-fn leaf(above: &str, name: &str, value: Value) -> Value {
-    text_leaf(&format!("{above}/{name}"), value.to_string())
+fn leaf(parent: &str, name: &str, value: Value) -> Value {
+    text_leaf(&format!("{parent}/{name}"), value.to_string())
 }
 
 fn text_leaf(path: &str, value: String) -> Value {
@@ -127,17 +127,16 @@ fn node(path: &str, children: Value) -> Value {
 mod tests {
     use super::*;
 
-    /// The value of a leaf.
     fn value<'a>(store: &'a Value, path: &str) -> &'a str {
         let at = path.split('/').skip(1);
         let node = at.fold(&store["Root"], |node, name| &node["Children"][name]);
         assert_eq!(node["Path"], path);
-        node["Value"].as_str().expect("every node has a text")
+        node["Value"].as_str().expect("every node has a value")
     }
 
     #[test]
     fn a_file_names_the_members_and_has_no_keys_of_users() {
-        let mut roster = Roster::new();
+        let mut membership = Roster::new();
         for (id, is_learner) in [(0xab, false), (0xc, true), (0xd, false)] {
             let url = format!("http://p:{id}");
             let mut member = Member::new(MemberId(id), vec![url], is_learner);
@@ -145,16 +144,16 @@ mod tests {
                 member.name = "m".to_owned();
                 member.client_urls = vec!["http://c:1".to_owned()];
             }
-            roster.apply(Change::Add(member));
+            membership.apply(Change::Add(member));
         }
-        roster.apply(Change::Remove(MemberId(0xd)));
+        membership.apply(Change::Remove(MemberId(0xd)));
         let version = Version {
             major: 3,
             minor: 5,
             patch: 0,
         };
-        let store = encode(&roster, Some(version));
-        assert_eq!(decode(store.to_string().as_bytes()).unwrap(), roster);
+        let store = encode(&membership, Some(version));
+        assert_eq!(decode(store.to_string().as_bytes()).unwrap(), membership);
         for (path, expected) in [
             (
                 "/0/members/ab/raftAttributes",
@@ -176,7 +175,7 @@ mod tests {
         let zero = &store["Root"]["Children"]["0"]["Children"];
         assert_eq!(zero["members"]["Children"].as_object().unwrap().len(), 2);
         let learner = &zero["members"]["Children"]["c"]["Children"];
-        assert_eq!(learner.as_object().unwrap().len(), 1, "it has not started");
+        assert_eq!(learner.as_object().unwrap().len(), 1, "an unstarted member has no attributes");
         assert_eq!(store["Root"]["Children"]["1"]["Children"], json!({}));
     }
 }

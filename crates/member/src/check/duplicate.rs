@@ -1,12 +1,12 @@
-//! The rule that a branch of a transaction writes a key once.
+//! Rejects transactions that write a key twice in one branch.
 //!
-//! Within one list two puts may not have the same key, and no put may lie in the interval of a
-//! delete, wherever in the list it stands. Nested transactions count as part of the list; only
-//! their two branches do not count against each other, since one of them runs.
+//! Within a branch, no two puts may share a key, and no put may fall in the range of a delete, in any order.
+//! Nested transactions count as part of the branch, but their own two branches may overlap because only one
+//! runs.
 //!
-//! Two gaps are official behaviour and kept: a delete whose end is not after its start, which an
-//! end of one zero byte (no bound) is too, never meets a put; and of two nested transactions side
-//! by side only a delete in the first meets a put in the second, not the other way round.
+//! Two gaps in etcd's check are preserved. A delete whose end is not after its start (including the unbounded
+//! `\0`) never conflicts with a put. Among sibling nested transactions, a delete conflicts with a later put
+//! but not with an earlier one.
 //!
 //! Source: etcd v3.7.1 server/etcdserver/api/v3rpc/key.go (checkIntervals).
 
@@ -29,7 +29,7 @@ pub(super) fn check(txn: &TxnRequest) -> Result<(), RequestError> {
     Ok(())
 }
 
-/// Whether a list has more than one operation; nearly none has.
+/// Lets the common single-operation branch skip the check.
 fn may_repeat(operations: &[RequestOp]) -> bool {
     match operations {
         [] => false,
@@ -38,7 +38,7 @@ fn may_repeat(operations: &[RequestOp]) -> bool {
     }
 }
 
-/// What a list may write.
+/// The keys that a branch may write.
 #[derive(Default)]
 struct Writes<'a> {
     puts: BTreeSet<&'a Bytes>,
@@ -105,7 +105,7 @@ impl Intervals {
         if end <= start {
             return;
         }
-        // From the right, every interval that touches the new one melts into it.
+        // Merge all overlapping or adjacent intervals, from right to left.
         while let Some((before, before_end)) = self.0.range(..=end.clone()).next_back() {
             if *before_end < start {
                 break;

@@ -1,7 +1,6 @@
-//! What is checked at the edge, before a request is proposed or read.
+//! Stateless request validation, done before a request is proposed or served.
 //!
-//! Pure functions on requests. What they refuse never reaches the log; what depends on the state
-//! is checked where the entry is applied.
+//! Requests rejected here never reach the log. Checks that depend on the state run in apply.
 //!
 //! Source: etcd v3.7.1 server/etcdserver/api/v3rpc/key.go, server/etcdserver/v3_server.go.
 
@@ -24,18 +23,18 @@ pub(crate) use duplicate::Intervals;
 use crate::lease::{TTL_SECONDS_MAX, ttl_seconds_min};
 use crate::request_error::RequestError;
 
-/// How many operations a list of a transaction may have when nothing is configured.
+/// The default of `--max-txn-ops`.
 pub const TXN_OPS_MAX_DEFAULT: usize = 128;
-/// The largest proposal when nothing is configured, in bytes.
+/// The default of `--max-request-bytes`.
 pub const REQUEST_BYTES_MAX_DEFAULT: usize = 1_572_864;
-/// How deeply transactions may be nested, the outermost counted. Messages are decoded to a depth
-/// of 100, of which a level takes two; what is decoded here must decode inside a log entry too.
+/// Maximum nesting depth, counting the outermost transaction. Each level uses two of the decoder's 100
+/// recursion levels, and an accepted request must still decode when wrapped in a log entry.
 pub const TXN_DEPTH_MAX: usize = 32;
 
-/// How a request that changes nothing is answered.
+/// How a request is served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
-    /// From the published state, which may be behind.
+    /// From the published state, which may be stale.
     Local,
     /// From the published state, once it contains a confirmed read index.
     Confirmed,
@@ -56,7 +55,7 @@ pub fn range(request: &RangeRequest) -> Result<(), RequestError> {
     }
 }
 
-/// Where a range is answered from.
+/// Decides how a range is served.
 pub fn range_route(request: &RangeRequest) -> Route {
     if request.serializable {
         Route::Local
@@ -84,12 +83,11 @@ pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), RequestError> {
     key(&request.key)
 }
 
-/// `ops_max` bounds each list; a nested transaction gets what the longest list of the enclosing
-/// one leaves.
+/// `ops_max` limits the comparisons and each branch. For a nested transaction it is reduced by the length of
+/// the parent's longest list.
 ///
 /// # Errors
-/// `TooManyOps`, `KeyNotFound` for an operation without content, `DuplicateKey`, and what the
-/// operations are refused with on their own.
+/// `TooManyOps`, `KeyNotFound` for an empty operation, `DuplicateKey`, or the error of an operation.
 pub fn txn(request: &TxnRequest, ops_max: usize) -> Result<(), RequestError> {
     txn_at(request, ops_max, 1)?;
     duplicate::check(request)
@@ -119,8 +117,8 @@ fn txn_at(request: &TxnRequest, ops_max: usize, depth: usize) -> Result<(), Requ
     Ok(())
 }
 
-/// Where a transaction is answered from: without the log when both branches hold ranges only,
-/// and then locally when each of them allows it. One without any operation is such a one.
+/// Decides how a transaction is served. It bypasses the log if it has only ranges, and is serializable if all
+/// of them are (or there are none).
 pub fn txn_route(request: &TxnRequest) -> Route {
     let mut route = Route::Local;
     for operation in request.success.iter().chain(&request.failure) {
@@ -133,8 +131,7 @@ pub fn txn_route(request: &TxnRequest) -> Route {
     route
 }
 
-/// Raises the lifetime to the minimum, one and a half election timeouts. An id of 0 is replaced
-/// by the caller before it proposes.
+/// Raises the TTL to the minimum of 1.5 election timeouts. The caller must replace an ID of 0.
 ///
 /// # Errors
 /// `LeaseTtlTooLarge`.
@@ -150,14 +147,14 @@ pub fn lease_grant(
 }
 
 /// # Errors
-/// `UnknownMethod` for an action that is none of the three; official members crash on it.
+/// `UnknownMethod` for an unknown action, which crashes etcd.
 pub fn alarm(request: &AlarmRequest) -> Result<(), RequestError> {
     AlarmAction::try_from(request.action)
         .map(drop)
         .map_err(|_| RequestError::UnknownMethod)
 }
 
-/// Bounds the encoded proposal.
+/// Checks the size of an encoded proposal.
 ///
 /// # Errors
 /// `RequestTooLarge`.

@@ -55,7 +55,7 @@ fn nested(success: Vec<RequestOp>, failure: Vec<RequestOp>) -> RequestOp {
 
 #[test]
 fn requests_are_refused_with_the_official_errors() {
-    let range_of = |key: &'static str, sort_order, sort_target| {
+    let check_range = |key: &'static str, sort_order, sort_target| {
         range(&RangeRequest {
             key: key.into(),
             sort_order,
@@ -63,10 +63,10 @@ fn requests_are_refused_with_the_official_errors() {
             ..Default::default()
         })
     };
-    assert_eq!(range_of("k", 2, 4), Ok(()));
-    assert_eq!(range_of("", 9, 9), Err(RequestError::EmptyKey));
-    assert_eq!(range_of("k", 3, 0), Err(RequestError::InvalidSortOption));
-    assert_eq!(range_of("k", 0, -1), Err(RequestError::InvalidSortOption));
+    assert_eq!(check_range("k", 2, 4), Ok(()));
+    assert_eq!(check_range("", 9, 9), Err(RequestError::EmptyKey));
+    assert_eq!(check_range("k", 3, 0), Err(RequestError::InvalidSortOption));
+    assert_eq!(check_range("k", 0, -1), Err(RequestError::InvalidSortOption));
 
     let plain = PutRequest {
         key: "k".into(),
@@ -91,14 +91,14 @@ fn requests_are_refused_with_the_official_errors() {
         Err(RequestError::EmptyKey)
     );
 
-    let alarm_of = |action| {
+    let check_alarm = |action| {
         alarm(&AlarmRequest {
             action,
             ..AlarmRequest::default()
         })
     };
     assert_eq!(
-        (alarm_of(2), alarm_of(3)),
+        (check_alarm(2), check_alarm(3)),
         (Ok(()), Err(RequestError::UnknownMethod))
     );
     assert_eq!(proposal(10, 10), Ok(()));
@@ -150,7 +150,6 @@ fn the_parts_of_a_transaction_are_checked() {
     assert_eq!(txn(&deep_inside, 9), Err(RequestError::EmptyKey));
 }
 
-/// What is accepted here must also decode once it lies in a log entry.
 #[test]
 fn the_deepest_accepted_transaction_decodes_in_a_log_entry() {
     use kvorum_proto::etcdserverpb::InternalRaftRequest;
@@ -216,7 +215,7 @@ fn a_branch_writes_a_key_once() {
     );
     check(vec![delete_op("a", "c"), delete_op("b", "d")], true);
     check(vec![put_op("a"), range_op("a", false)], true);
-    // Nested transactions count as part of the list, but not one branch against the other.
+    // A nested transaction counts as part of its parent's branch, but its own branches may overlap.
     check(vec![put_op("a"), nested(vec![], vec![put_op("a")])], false);
     check(
         vec![delete_op("a", "c"), nested(vec![put_op("b")], vec![])],
@@ -240,7 +239,7 @@ fn a_branch_writes_a_key_once() {
     );
 }
 
-/// Official members accept these; refusing them would break clients that rely on it.
+/// etcd accepts these, and clients may rely on that.
 #[test]
 fn the_two_gaps_of_the_duplicate_rule_are_kept() {
     let check = |success: Vec<RequestOp>| txn(&branches(success, vec![]), 99);

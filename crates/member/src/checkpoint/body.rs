@@ -1,8 +1,8 @@
-//! The body of a manifest: the store's image, the pairs that etcd's database file holds beside the
-//! keys, and what compactions have hashed of segments.
+//! The body of a manifest: the store's metadata, all buckets of etcd's database except `key`, and cached
+//! segment hashes.
 //!
-//! The second part is what [`Backend`] gives and [`Imported`] takes, so whatever becomes part of a
-//! snapshot is part of a checkpoint by that alone. The bytes are in `docs/formats/checkpoint.md`.
+//! The buckets go through [`Backend`] and [`Imported`], so anything added to snapshots is checkpointed too.
+//! See `docs/formats/checkpoint.md` for the format.
 
 use std::collections::BTreeMap;
 
@@ -16,33 +16,32 @@ use kvorum_v2_store::LegacyStore;
 use crate::backend::import::{Imported, PairDamage};
 use crate::backend::{Backend, Item};
 
-/// In the place of a bucket's number: what follows is a [`KeptSection`].
+/// Used instead of a bucket number to mark a [`KeptSection`].
 const SECTION: u8 = u8::MAX;
-/// In the place of a bucket's number: a pair of the [`LegacyStore`] follows.
+/// Used instead of a bucket number to mark a pair of the [`LegacyStore`].
 const LEGACY_V2: u8 = SECTION - 1;
-/// The hash of a section and the number of its bytes.
+/// A `u32` hash and a `u64` length.
 const SECTION_BYTES: usize = 12;
 
-/// Why a body cannot be read although its checksum is right.
+/// Reasons a manifest body with a valid checksum cannot be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum BodyError {
-    /// It ends in the middle of something.
-    #[error("the body of the manifest is cut short")]
+    /// The body ends unexpectedly.
+    #[error("manifest body is truncated")]
     Short,
     /// A bucket that this release does not know.
-    #[error("the body of the manifest has a pair in the unknown bucket number {0}")]
+    #[error("manifest body refers to unknown bucket {0}")]
     Bucket(u8),
-    /// A pair is not what this release writes.
-    #[error("the body of the manifest has a wrong pair in bucket {bucket:?}: {damage}")]
+    /// A key-value pair is invalid.
+    #[error("manifest body has an invalid pair in bucket {bucket:?}: {damage}")]
     Pair {
         /// Name of the bucket.
         bucket: String,
-        /// What is wrong.
+        /// The cause.
         damage: PairDamage,
     },
 }
 
-/// The body for a state.
 pub(super) fn encode_body(backend: &Backend, image: &StoreImage) -> Bytes {
     let mut out = BytesMut::new();
     put_image(image, &mut out);
@@ -75,7 +74,6 @@ pub(super) fn encode_body(backend: &Backend, image: &StoreImage) -> Bytes {
     out.freeze()
 }
 
-/// The store's image, and everything else.
 pub(super) fn decode(manifest: &Manifest) -> Result<(StoreImage, Imported), BodyError> {
     let mut body = manifest.body.clone();
     let mut image = take_image(manifest, &mut body).ok_or(BodyError::Short)?;
@@ -97,8 +95,8 @@ pub(super) fn decode(manifest: &Manifest) -> Result<(StoreImage, Imported), Body
         let bucket = *bucket.ok_or(BodyError::Bucket(number))?;
         let key = take_bytes(&mut body).ok_or(BodyError::Short)?;
         let value = take_bytes(&mut body).ok_or(BodyError::Short)?;
-        let taken = imported.pair(bucket, &key, &value);
-        taken.map_err(|damage| BodyError::Pair {
+        let result = imported.pair(bucket, &key, &value);
+        result.map_err(|damage| BodyError::Pair {
             bucket: String::from_utf8_lossy(bucket).into_owned(),
             damage,
         })?;

@@ -1,4 +1,4 @@
-//! What the state asks of the disk, and who does it.
+//! Disk jobs for segments and manifests, and their executor.
 
 use kvorum_mvcc::{SegmentImage, StoreJob};
 use kvorum_proto::ids::LogIndex;
@@ -6,55 +6,53 @@ use kvorum_storage::checkpoint::{Directory, Manifest, StateError};
 use kvorum_storage::segment::{Damage, MergeStep, Segment, SegmentId};
 use kvorum_storage::vfs::Vfs;
 
-/// How much of a segment is made or written in one step.
+/// Bytes of a segment to encode or write per step.
 const STEP_BYTES: usize = 256 << 10;
-/// Bytes of a segment after which they are synced, although only the whole of it has to be durable: a disk that is given
-/// tens of megabytes at once lets the log wait until it is through with them.
+/// Segments are synced incrementally, because one sync of tens of megabytes would stall WAL writes.
 const UNSYNCED_BYTES_MAX: usize = 1 << 20;
 
-/// A piece of work for the disk. Jobs are done one after the other, in the order in which they were
-/// handed out; one that fails stops the process.
+/// A disk job. The jobs of a lane run in order, and a failure stops the process.
 #[derive(Debug)]
 pub enum Job {
-    /// Something that the store wants.
+    /// Write or remove segments.
     Store(StoreJob),
-    /// The same for the copier, which nothing waits for.
+    /// A background segment merge.
     Copy(StoreJob),
     /// Replace the manifest.
     Manifest(Box<Manifest>),
-    /// Let the received state take the place of the old one.
+    /// Replace the current checkpoint with the received snapshot.
     Adopt,
 }
 
-/// A job that is done.
+/// The result of a finished job.
 #[derive(Debug)]
 pub enum Done {
-    /// A segment is durable, its name included; none when it came out empty.
+    /// A segment and its directory entry are durable.
     Written {
-        /// Its number.
+        /// The segment's ID.
         id: SegmentId,
-        /// The open file.
+        /// The open segment; `None` if it turned out empty.
         segment: Option<Segment>,
     },
-    /// Files are gone.
+    /// Segments were removed.
     Removed,
     /// The manifest of the state at this entry is durable.
     Manifest(LogIndex),
-    /// The received state is the only one.
+    /// The received snapshot is now the current checkpoint.
     Adopted,
 }
 
-/// Where a job is run.
+/// The queue that a job runs on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
-    /// A checkpoint may wait for it.
+    /// Jobs that a checkpoint may wait for.
     State,
-    /// Nothing waits for it.
+    /// Background segment merges.
     Copier,
 }
 
 impl Job {
-    /// Which lane runs it. Each lane does its jobs in order; the lanes need not wait for each other.
+    /// The lane for this job. Lanes run independently of each other.
     #[must_use]
     pub fn lane(&self) -> Lane {
         match self {
@@ -64,15 +62,15 @@ impl Job {
     }
 }
 
-/// Is told how a job goes on. Both calls may wait.
+/// Callbacks from a running job. Both may block.
 pub trait Progress {
-    /// A step of a segment has written so many bytes, 0 for one that only looked at some.
+    /// Called after each step of a segment; `bytes` is 0 if the step only read.
     fn wrote(&mut self, bytes: usize);
-    /// The disk takes no new file. Returns whether to try again; otherwise the job fails.
+    /// Called when a file cannot be created. Returning false fails the job.
     fn no_new_file(&mut self, error: &StateError) -> bool;
 }
 
-/// A job that is slowed down, and fails when the disk takes no new file.
+/// Throttles a job and never retries.
 struct Paced<F>(F);
 
 impl<F: FnMut(usize)> Progress for Paced<F> {
@@ -85,14 +83,14 @@ impl<F: FnMut(usize)> Progress for Paced<F> {
     }
 }
 
-/// Does the jobs of one lane.
+/// Runs the jobs of one lane.
 #[derive(Clone, Debug)]
 pub struct Executor<V> {
     directory: Directory<V>,
 }
 
 impl<V: Vfs> Executor<V> {
-    /// On this directory.
+    /// Creates an executor for a state directory.
     pub fn new(directory: Directory<V>) -> Self {
         Executor { directory }
     }
@@ -105,25 +103,24 @@ impl<V: Vfs> Executor<V> {
         self.directory.damaged(damage)
     }
 
-    /// Does a job. After each step of a segment, `pace` is told how many bytes it wrote, 0 for one that
-    /// only looked at some; it may wait.
+    /// Runs a job. `pace` is called with the bytes written by each step, and may block to throttle it.
     ///
     /// # Errors
     ///
-    /// [`StateError`]; nothing is tried again.
+    /// [`StateError`]. Nothing is retried.
     pub fn run(&self, job: Job, pace: impl FnMut(usize)) -> Result<Done, StateError> {
         self.run_with(job, &mut Paced(pace))
     }
 
-    /// Does a job that may wait until the disk takes new files.
+    /// Runs a job, retrying failed file creation for as long as `observer` asks.
     ///
     /// # Errors
     ///
-    /// [`StateError`]; nothing else is tried again.
-    pub fn run_with(&self, job: Job, progress: &mut impl Progress) -> Result<Done, StateError> {
+    /// [`StateError`]. Other failures are not retried.
+    pub fn run_with(&self, job: Job, observer: &mut impl Progress) -> Result<Done, StateError> {
         match job {
             Job::Store(job) | Job::Copy(job) => match job {
-                StoreJob::Write(image) => self.write(image, progress),
+                StoreJob::Write(image) => self.write(image, observer),
                 StoreJob::Remove(ids) => {
                     for id in ids {
                         self.directory.remove_segment(id)?;
@@ -132,7 +129,7 @@ impl<V: Vfs> Executor<V> {
                 }
             },
             Job::Manifest(manifest) => {
-                until_created(progress, || self.directory.replace_manifest(&manifest))?;
+                until_created(observer, || self.directory.replace_manifest(&manifest))?;
                 Ok(Done::Manifest(manifest.index))
             }
             Job::Adopt => {
@@ -145,7 +142,7 @@ impl<V: Vfs> Executor<V> {
     fn write(
         &self,
         mut image: SegmentImage,
-        progress: &mut impl Progress,
+        observer: &mut impl Progress,
     ) -> Result<Done, StateError> {
         let id = image.id();
         let (mut offset, mut unsynced) = (0, 0);
@@ -157,18 +154,18 @@ impl<V: Vfs> Executor<V> {
                 MergeStep::Last(bytes) => (bytes, true),
                 MergeStep::Empty => return Ok(Done::Written { id, segment: None }),
             };
-            for piece in bytes.chunks(STEP_BYTES) {
-                until_created(progress, || self.directory.write_segment(id, offset, piece))?;
-                offset += piece.len() as u64;
-                unsynced += piece.len();
+            for chunk in bytes.chunks(STEP_BYTES) {
+                until_created(observer, || self.directory.write_segment(id, offset, chunk))?;
+                offset += chunk.len() as u64;
+                unsynced += chunk.len();
                 if unsynced >= UNSYNCED_BYTES_MAX {
                     self.directory.sync_segment(id)?;
                     unsynced = 0;
                 }
-                progress.wrote(piece.len());
+                observer.wrote(chunk.len());
             }
             if bytes.is_empty() {
-                progress.wrote(0);
+                observer.wrote(0);
             }
             if is_last {
                 break;
@@ -183,14 +180,13 @@ impl<V: Vfs> Executor<V> {
     }
 }
 
-/// Writes something, again and again while its file cannot be created.
 fn until_created(
-    progress: &mut impl Progress,
+    observer: &mut impl Progress,
     mut write: impl FnMut() -> Result<(), StateError>,
 ) -> Result<(), StateError> {
     loop {
         match write() {
-            Err(error) if error.takes_no_file() && progress.no_new_file(&error) => {}
+            Err(error) if error.takes_no_file() && observer.no_new_file(&error) => {}
             done => return done,
         }
     }

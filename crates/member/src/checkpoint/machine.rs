@@ -1,4 +1,4 @@
-//! When a checkpoint is made, and in which order.
+//! Decides when to take a checkpoint and sequences its steps.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,20 +11,19 @@ use kvorum_storage::wal::Ticket;
 
 use super::seal::Sealed;
 
-/// When a checkpoint is due: the lower bound of entries is reached, and one of the other two.
+/// A checkpoint is due when `entries_min` and at least one of the other two thresholds are reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// Entries applied since the last one (`--snapshot-count`); never fewer.
+    /// Minimum number of entries between checkpoints (`--snapshot-count`).
     pub entries_min: u64,
-    /// Bytes of entries since the last one. It bounds what a start has to replay.
+    /// Bytes of entries since the last checkpoint. Bounds the replay at startup.
     pub log_bytes_max: u64,
-    /// Time since the last one was begun. It keeps checkpoints from following each other so
-    /// closely that they cost more than the puts.
+    /// Time since the last checkpoint started. Limits checkpoint overhead under load.
     pub pause: Duration,
 }
 
 impl Default for Policy {
-    /// As in etcd 10,000 entries; 32 MiB are replayed in a fraction of a second.
+    /// 10,000 entries is etcd's default; 32 MiB replay in a fraction of a second.
     fn default() -> Self {
         Policy {
             entries_min: 10_000,
@@ -34,19 +33,16 @@ impl Default for Policy {
     }
 }
 
-/// How far a checkpoint is. Each step rests on what the one before made durable.
+/// Each phase starts only when the writes of the previous one are durable.
 #[derive(Debug)]
 enum Phase {
-    /// None is under way.
     Idle,
-    /// Its runs are being written.
     Writing(Box<Sealed>),
-    /// The manifest is being replaced.
     Naming {
         record: walpb::Snapshot,
         segments: Vec<SegmentId>,
     },
-    /// The log is told. The ticket is known once the record is on its way.
+    /// `ticket` is set once the record has been submitted to the WAL.
     Recording {
         index: LogIndex,
         ticket: Option<Ticket>,
@@ -54,28 +50,27 @@ enum Phase {
     },
 }
 
-/// Makes checkpoints.
+/// The checkpoint state machine.
 ///
-/// Invariants: the order of the phases; a manifest is asked for only when every segment in it is
-/// written; nothing is let go before the log's record is durable.
+/// A manifest is written only after all its segments, and no file is released before the WAL record is
+/// durable.
 #[derive(Debug)]
 pub(crate) struct Checkpoints {
     policy: Policy,
     phase: Phase,
-    /// The last one whose record is durable; where this start began before the first.
+    /// The last checkpoint with a durable WAL record; initially the one opened at startup.
     last: LogIndex,
-    /// None begins before this moment. It is set when one begins.
+    /// The end of the policy's interval since the last checkpoint started.
     not_before: Option<Moment>,
     /// Bytes of entries since the last one began.
     log_bytes: u64,
-    /// Somebody asked for one.
     is_asked: bool,
     /// Written segments that still exist.
     files: BTreeMap<SegmentId, Listed>,
 }
 
 impl Checkpoints {
-    /// After a start from the state at `last`, with these files.
+    /// `last` and `files` describe the checkpoint opened at startup.
     pub(crate) fn new(last: LogIndex, files: &[Listed]) -> Self {
         Checkpoints {
             policy: Policy::default(),
@@ -92,18 +87,17 @@ impl Checkpoints {
         self.policy = policy;
     }
 
-    /// The last checkpoint that a start could begin from.
     pub(crate) fn last(&self) -> LogIndex {
         self.last
     }
 
-    /// These entries were handed to apply.
+    /// Called for entries that are passed to apply.
     pub(crate) fn note_entries(&mut self, entries: &[raftpb::Entry]) {
         let data = entries.iter().filter_map(|entry| entry.data.as_ref());
         self.log_bytes += data.map(|data| data.len() as u64).sum::<u64>();
     }
 
-    /// Whether one should begin now.
+    /// Whether a checkpoint should start now.
     pub(crate) fn is_due(&self, applied: LogIndex, now: Moment) -> bool {
         let entries = applied.0.saturating_sub(self.last.0);
         let is_time = self.log_bytes >= self.policy.log_bytes_max
@@ -112,37 +106,36 @@ impl Checkpoints {
         matches!(self.phase, Phase::Idle) && entries > 0 && (is_due || self.is_asked)
     }
 
-    /// The next one begins as soon as none is under way, if there is anything new.
+    /// Requests a checkpoint regardless of the policy, provided that there are new entries.
     pub(crate) fn ask(&mut self) {
         self.is_asked = true;
     }
 
-    /// When time alone makes one due.
+    /// When a checkpoint becomes due without any further entries.
     pub(crate) fn deadline(&self, applied: LogIndex) -> Option<Moment> {
-        let waits = self.not_before?;
-        self.is_due(applied, waits).then_some(waits)
+        let earliest = self.not_before?;
+        self.is_due(applied, earliest).then_some(earliest)
     }
 
-    /// Begins one.
     pub(crate) fn begin(&mut self, sealed: Sealed, now: Moment) {
         assert!(
             matches!(self.phase, Phase::Idle),
-            "one checkpoint at a time"
+            "a checkpoint is already in progress"
         );
-        assert!(sealed.index > self.last, "checkpoints go forward");
-        tracing::debug!(index = sealed.index.0, "checkpoint begins");
+        assert!(sealed.index > self.last, "checkpoint index must increase");
+        tracing::debug!(index = sealed.index.0, "starting checkpoint");
         self.log_bytes = 0;
         self.is_asked = false;
         self.not_before = Some(now + self.policy.pause);
         self.phase = Phase::Writing(Box::new(sealed));
     }
 
-    /// A segment is written and durable, its name included.
+    /// Called when a segment and its directory entry are durable.
     pub(crate) fn written(&mut self, segment: &Segment) {
         self.files.insert(segment.id(), Listed::of(segment));
     }
 
-    /// These segments are about to be removed.
+    /// Called before segments are removed.
     pub(crate) fn removed(&mut self, ids: &[SegmentId]) {
         for id in ids {
             self.files.remove(id);
@@ -173,8 +166,7 @@ impl Checkpoints {
         Some(manifest)
     }
 
-    /// The manifest at an entry is durable; returns what the log has to be told. None when a
-    /// snapshot has replaced the state since.
+    /// Returns the record to append to the WAL, or `None` if a snapshot has replaced the state meanwhile.
     pub(crate) fn named(&mut self, index: LogIndex) -> Option<walpb::Snapshot> {
         match std::mem::replace(&mut self.phase, Phase::Idle) {
             Phase::Naming { record, segments } if record.index() == index.0 => {
@@ -192,17 +184,15 @@ impl Checkpoints {
         }
     }
 
-    /// The log's record of this snapshot is on its way under this ticket.
-    pub(crate) fn recording(&mut self, snapshot: LogIndex, under: Ticket) {
+    pub(crate) fn recording(&mut self, snapshot: LogIndex, wal_ticket: Ticket) {
         if let Phase::Recording { index, ticket, .. } = &mut self.phase
             && *index == snapshot
         {
-            *ticket = Some(under);
+            *ticket = Some(wal_ticket);
         }
     }
 
-    /// The log is durable up to this ticket. When that ends a checkpoint: its index, and the
-    /// segments it lists. What lies before may go.
+    /// If this completes a checkpoint, returns its index and segments. Older files may then be released.
     pub(crate) fn persisted(&mut self, up_to: Ticket) -> Option<(LogIndex, Vec<SegmentId>)> {
         match std::mem::replace(&mut self.phase, Phase::Idle) {
             Phase::Recording {
@@ -221,8 +211,7 @@ impl Checkpoints {
         }
     }
 
-    /// The state was replaced by that of a snapshot at `index`, which lies in these files. Returns
-    /// the files of the old state, which nobody needs.
+    /// Resets to the snapshot at `index`, stored in `files`. Returns the obsolete segments.
     pub(crate) fn install(&mut self, index: LogIndex, files: &[Listed]) -> Vec<SegmentId> {
         let policy = self.policy;
         let old = std::mem::replace(self, Checkpoints::new(index, files));
@@ -234,12 +223,11 @@ impl Checkpoints {
             .collect()
     }
 
-    /// Panics with the rule that broke.
     pub(crate) fn check_invariants(&self, applied: LogIndex) {
-        assert!(self.last <= applied, "a checkpoint holds what was applied");
+        assert!(self.last <= applied, "checkpoint is ahead of the applied index");
         if let Phase::Naming { segments, .. } | Phase::Recording { segments, .. } = &self.phase {
-            let there = segments.iter().all(|id| self.files.contains_key(id));
-            assert!(there, "a manifest lists what is written");
+            let all_written = segments.iter().all(|id| self.files.contains_key(id));
+            assert!(all_written, "manifest lists an unwritten segment");
         }
     }
 }

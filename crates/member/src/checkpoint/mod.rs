@@ -1,28 +1,24 @@
-//! The state on disk: when it is written, in which order, and how it is read back.
+//! Writes checkpoints, opens them at startup, and receives snapshots.
 //!
-//! # Theory
+//! # Overview
 //!
-//! The write-ahead log makes every request durable. A *checkpoint* bounds what of it must be
-//! replayed: the state at entry N, in files. A checkpoint costs what is new: the run in memory is
-//! sealed and written, what older segments hold is only listed again. It is valid after, in this
-//! order (`Checkpoints` keeps it, each step begins when the one before is durable):
+//! The WAL makes every request durable. A *checkpoint*, the state at entry N on disk, bounds how much of it
+//! must be replayed. Checkpoints are incremental: the in-memory run becomes a new segment, and older segments
+//! are only listed again. `Checkpointer` makes each of these durable before it starts the next:
 //!
-//! 1. the segments and their names;
-//! 2. the manifest: N, term, the list of segments, and all of the state that is in no segment;
-//! 3. in the log a hard state with commit ≥ N, and the snapshot record {N}.
+//! 1. the segments and their directory entries;
+//! 2. the manifest: N, its term, the segment list, and all state that is not in segments;
+//! 3. in the WAL, a hard state with commit ≥ N and the snapshot record {N}.
 //!
-//! Only then older log files and replaced segments go. Everything that the manifest at N holds is
-//! taken in one step of the machine, between two entries; what happens later (a compaction, a copy
-//! of segments, more runs) is part of the next one.
+//! Only then are older WAL files and replaced segments deleted. The manifest's content is captured atomically
+//! between two entries; later compactions, merges and writes go into the next checkpoint.
 //!
-//! A start ([`open()`]) takes the manifest's state and replays the log from N, effects dropped. The
-//! manifest may be newer than the log's snapshot record (the process ended between 2 and 3); it is
-//! never older.
+//! Startup ([`open()`]) loads the manifest and replays the WAL from N, discarding effects. The manifest may
+//! be newer than the WAL's snapshot record (after a crash between steps 2 and 3), but never older.
 //!
-//! A snapshot from a leader is read ([`take_in`] for etcd's database file, [`stream`] for files as
-//! they are) and made durable beside the state ([`receive()`]): segments under numbers of their own
-//! and a manifest of another name, then the log's record {N}. From then on a start takes that one;
-//! so the record is the moment of the switch, and every prefix opens.
+//! A snapshot from the leader is read by [`take_in`] (etcd's database file) or [`stream`] (native segments).
+//! `persist_snapshot` stores it next to the current checkpoint, with its own segment IDs and manifest name.
+//! The WAL record {N} that follows is the commit point, so a crash at any step leaves a directory that opens.
 
 mod body;
 mod executor;

@@ -1,4 +1,4 @@
-//! A start: which state counts, and what of the log comes after it.
+//! Opens the current checkpoint at startup and aligns the WAL with it.
 
 use kvorum_mvcc::{RestoreError, Store};
 use kvorum_proto::ids::LogIndex;
@@ -12,93 +12,91 @@ use super::body::{self, BodyError};
 use crate::apply::{Apply, Local};
 use crate::backend::import::Imported;
 
-/// Why the state on disk cannot be taken up. Nothing was changed.
+/// Reasons a checkpoint cannot be opened. No files are modified.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// A file is damaged or the disk refused.
+    /// A corrupt file or an I/O error.
     #[error(transparent)]
     State(#[from] StateError),
-    /// The manifest is whole and cannot be understood.
+    /// The manifest has a valid checksum but cannot be decoded.
     #[error(
-        "{file}: {error}; restore this member from its peers or a backup, the file was left as it is"
+        "{file}: {error}; restore this member from its peers or a backup (the file was not modified)"
     )]
     Body {
         /// The manifest.
         file: String,
-        /// What is wrong.
+        /// The cause.
         error: BodyError,
     },
-    /// The segments are whole and contradict each other.
+    /// The segments are intact but inconsistent with each other.
     #[error(
-        "{directory}: {error}; restore this member from its peers or a backup, the files were left as they are"
+        "{directory}: {error}; restore this member from its peers or a backup (no files were modified)"
     )]
     Store {
-        /// The directory of the state.
+        /// The state directory.
         directory: String,
-        /// What is wrong.
+        /// The cause.
         error: RestoreError,
     },
-    /// The log begins behind the state, or there is no state.
+    /// Entries are missing between the checkpoint (if any) and the start of the WAL.
     #[error(
         "the write-ahead log begins at index {first}, and the state in {directory} ends at {}; \
          put the missing files back, or restore this member from its peers or a backup", state.0
     )]
     Gap {
-        /// The directory of the state.
+        /// The state directory.
         directory: String,
         /// The first index of the log.
         first: u64,
-        /// The last index in the state; 0 when there is none.
+        /// The checkpoint's index; 0 if there is none.
         state: LogIndex,
     },
-    /// The state is of another log, or the end of the log is missing.
+    /// The checkpoint belongs to a different WAL, or the WAL's tail is missing.
     #[error(
         "the state in {directory} ends at index {} of term {term}, which the write-ahead log does not have; \
          put the missing files back, or restore this member from its peers or a backup", index.0
     )]
     OtherLog {
-        /// The directory of the state.
+        /// The state directory.
         directory: String,
-        /// The last index in the state.
+        /// The checkpoint's index.
         index: LogIndex,
         /// Its term.
         term: u64,
     },
 }
 
-/// What a start begins with.
+/// The result of opening a checkpoint.
 #[derive(Debug)]
 pub struct Opened {
     /// The state; the empty one when there is no checkpoint.
     pub apply: Apply,
-    /// What of the log comes after it.
+    /// The part of the WAL after the checkpoint.
     pub recovered: Recovered,
-    /// Whether a received state has taken the place of the own one.
+    /// Whether a received snapshot replaced the previous checkpoint.
     pub adopted: bool,
-    /// Files that an earlier run left behind, removed.
+    /// Leftover files that were removed.
     pub removed: Vec<String>,
 }
 
-/// A state that was read before it was known to be the one that counts: a large one takes as long as the log, and
-/// both can be read at the same time.
+/// A checkpoint loaded speculatively, in parallel with reading the WAL.
 #[derive(Debug)]
 pub struct Prepared {
     manifest: Manifest,
     loaded: Loaded,
 }
 
-/// What a manifest and its segments hold.
 type Loaded = (Imported, Store);
 
-/// Reads the state that the own manifest names. None when there is none, or when it cannot be read: [`open_prepared`]
-/// then says why, if it is the one that counts.
+/// Loads the current manifest's checkpoint. Returns `None` if it is missing or unreadable; [`open_prepared`]
+/// reports the error if it matters.
 pub fn prepare<V: Vfs>(directory: &Directory<V>) -> Option<Prepared> {
     let manifest = directory.manifest().ok()??;
     let loaded = load(directory, &manifest).ok()?;
     Some(Prepared { manifest, loaded })
 }
 
-/// Takes up the state in a directory, and cuts what is in it off the front of the log.
+/// Opens the checkpoint in `directory` and drops the recovered entries that it covers.
 ///
 /// # Errors
 ///
@@ -111,23 +109,23 @@ pub fn open<V: Vfs>(
     open_prepared(directory, None, recovered, local)
 }
 
-/// The same, with a state that was read before. It is used if it is still the one that counts.
+/// Like [`open()`], but reuses a preloaded checkpoint if it is still the current one.
 ///
 /// # Errors
 ///
 /// [`OpenError`], with nothing changed.
 pub fn open_prepared<V: Vfs>(
     directory: &Directory<V>,
-    prepared: Option<Prepared>,
+    preloaded: Option<Prepared>,
     mut recovered: Recovered,
     local: Local,
 ) -> Result<Opened, OpenError> {
-    let place = || directory.path().display().to_string();
+    let directory_name = || directory.path().display().to_string();
     let (manifest, adopted) = choose(directory, &recovered)?;
     let Some(manifest) = manifest else {
         if recovered.snapshot.index() > 0 {
             return Err(OpenError::Gap {
-                directory: place(),
+                directory: directory_name(),
                 first: recovered.snapshot.index() + 1,
                 state: LogIndex(0),
             });
@@ -139,8 +137,8 @@ pub fn open_prepared<V: Vfs>(
             removed: directory.remove_unlisted(&[])?,
         });
     };
-    let (imported, store) = match prepared {
-        Some(prepared) if prepared.manifest == manifest => prepared.loaded,
+    let (imported, store) = match preloaded {
+        Some(preloaded) if preloaded.manifest == manifest => preloaded.loaded,
         _ => load(directory, &manifest)?,
     };
     let apply = Apply::restore(local, imported, store, manifest.segments.clone());
@@ -154,8 +152,7 @@ pub fn open_prepared<V: Vfs>(
     })
 }
 
-/// The manifest that counts, and whether it was a received one: that counts from the moment the log
-/// says so.
+/// Also returns whether the manifest is a received snapshot's, which takes effect once the WAL records it.
 fn choose<V: Vfs>(
     directory: &Directory<V>,
     recovered: &Recovered,
@@ -194,7 +191,6 @@ fn load<V: Vfs>(directory: &Directory<V>, manifest: &Manifest) -> Result<Loaded,
     })
 }
 
-/// Why a manifest and its segments make no state.
 #[derive(Debug)]
 pub(crate) enum StateOfError {
     Body(BodyError),
@@ -207,7 +203,6 @@ fn restore(manifest: &Manifest, segments: Vec<Segment>) -> Result<Loaded, StateO
     Ok((imported, store))
 }
 
-/// The state that a manifest and its segments hold.
 pub(crate) fn state_of(
     manifest: &Manifest,
     segments: Vec<Segment>,
@@ -218,17 +213,17 @@ pub(crate) fn state_of(
     Ok(Apply::restore(local, imported, store, files))
 }
 
-/// Makes the log begin right behind the state.
+/// Checks that the WAL continues the checkpoint, and drops the entries that the checkpoint covers.
 fn follow<V: Vfs>(
     directory: &Directory<V>,
     manifest: &Manifest,
     recovered: &mut Recovered,
 ) -> Result<(), OpenError> {
     let (start, index) = (recovered.snapshot.index(), manifest.index.0);
-    let place = || directory.path().display().to_string();
+    let directory_name = || directory.path().display().to_string();
     if index < start {
         return Err(OpenError::Gap {
-            directory: place(),
+            directory: directory_name(),
             first: start + 1,
             state: manifest.index,
         });
@@ -245,7 +240,7 @@ fn follow<V: Vfs>(
     };
     if term != manifest.term.0 {
         return Err(OpenError::OtherLog {
-            directory: place(),
+            directory: directory_name(),
             index: manifest.index,
             term: manifest.term.0,
         });
@@ -253,7 +248,7 @@ fn follow<V: Vfs>(
     recovered.entries.drain(..covered as usize);
     recovered.snapshot.index = Some(index);
     recovered.snapshot.term = Some(term);
-    // What the state holds was committed, whether or not the log had come to saying so.
+    // Checkpointed entries are committed, even if the WAL's hard state lags behind.
     let commit = recovered.hard_state.commit();
     recovered.hard_state.commit = Some(commit.max(index));
     Ok(())

@@ -1,4 +1,4 @@
-//! A state that came from elsewhere, made durable beside the own one.
+//! Stores a received snapshot next to the current checkpoint.
 
 use std::ops::Range;
 
@@ -16,49 +16,48 @@ use crate::apply::{self, Apply, Local};
 use crate::backend::import::{Changes, ImportError, Imported};
 use crate::disk_space::{self, NoSpace};
 
-/// Segments of a received state have numbers from its index times this on. The own ones stay below:
-/// there are fewer segments than entries, and the index is ahead of the own log.
+/// A snapshot's segment IDs start at its index times this. Local IDs are lower, because there are fewer
+/// segments than entries and the snapshot is ahead of the local log.
 pub(super) const NUMBERS_PER_INDEX: u64 = 1 << 24;
 
-/// Records that are looked at in one step when a compaction has to end first.
 const STEP_RECORDS: usize = 10_000;
 
-/// Why a state could not be taken in.
+/// Reasons a snapshot cannot be received. It is discarded in every case.
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiveError {
-    /// The disk refused; the process must stop.
+    /// A local disk error. The process must stop.
     #[error(transparent)]
     State(#[from] StateError),
-    /// The file is no database of etcd, or damaged. Nothing of it is used.
+    /// The file is corrupt or not an etcd database.
     #[error(transparent)]
     File(#[from] ImportError),
-    /// Its history does not fit together. Nothing of it is used.
+    /// The key history is inconsistent.
     #[error(transparent)]
     History(#[from] StoreError),
-    /// The file is whole and not the one that was announced. Nothing of it is used.
-    #[error("the state is that of entry {found} and not of {named}")]
+    /// The snapshot's index differs from the announced one.
+    #[error("snapshot has index {found}, expected {named}")]
     OtherEntry {
-        /// The entry that the file was made at.
+        /// The index in the snapshot.
         found: LogIndex,
-        /// The entry that the message with it names.
+        /// The index in the Raft message.
         named: LogIndex,
     },
-    /// The stream is no state. Nothing of it is used.
+    /// The snapshot stream is invalid.
     #[error(transparent)]
     Stream(#[from] StreamError),
-    /// There is no room for it. Nothing of it is used, and what was written is gone again.
+    /// There is not enough disk space.
     #[error(transparent)]
     NoSpace(#[from] NoSpace),
 }
 
 impl ReceiveError {
-    /// Whether nobody knows any more what the own disk holds, so that the process must stop.
+    /// Whether the local disk is in an unknown state, so that the process must stop.
     #[must_use]
     pub fn is_of_own_disk(&self) -> bool {
         matches!(self, ReceiveError::State(_))
     }
 
-    /// Whether the disk is too small for it.
+    /// Whether the snapshot did not fit on the disk.
     #[must_use]
     pub fn is_no_room(&self) -> bool {
         match self {
@@ -69,59 +68,57 @@ impl ReceiveError {
     }
 }
 
-/// Takes in the file that came with a snapshot at the entry `named`, as [`import`] does. None when the
-/// own state is as new: a sender that did not hear of its success sends the same again. Segments have
-/// `segment_bytes`. One at a time, as for [`receive`].
+/// Imports the database file of a snapshot announced at `index`. Returns `None` if the current checkpoint is
+/// at least as new, as when a sender retries. Only one snapshot may be received at a time.
 ///
 /// # Errors
 ///
-/// [`ReceiveError`]; what was written of a file that is not used is removed.
+/// [`ReceiveError`]. Partial output is removed.
 pub fn take_in<V: Vfs, S: Source>(
     executor: &Executor<V>,
     file: S,
-    named: LogIndex,
+    index: LogIndex,
     local: Local,
     segment_bytes: u64,
 ) -> Result<Option<Apply>, ReceiveError> {
-    if !is_needed(executor, named)? {
+    if !is_needed(executor, index)? {
         return Ok(None);
     }
     let mut written = Vec::new();
     let reader = Reader::open(file).map_err(ImportError::from)?;
-    let mut fits = |bytes| Ok(disk_space::room(executor.directory().space()?, bytes)?);
-    let taken = import_into(
+    let mut check_space = |bytes| Ok(disk_space::room(executor.directory().space()?, bytes)?);
+    let result = import_into(
         executor,
         &reader,
         local,
         segment_bytes,
         &mut written,
-        &mut fits,
+        &mut check_space,
     );
-    let taken = taken.and_then(|state| match state.applied() {
-        found if found == named => Ok(Some(state)),
-        found => Err(ReceiveError::OtherEntry { found, named }),
+    let result = result.and_then(|state| match state.applied() {
+        found if found == index => Ok(Some(state)),
+        found => Err(ReceiveError::OtherEntry { found, named: index }),
     });
-    if matches!(&taken, Err(error) if !error.is_of_own_disk()) {
+    if matches!(&result, Err(error) if !error.is_of_own_disk()) {
         remove(executor, &written)?;
     }
-    taken
+    result
 }
 
-/// Whether a state at that entry is newer than the own one.
+/// Whether a snapshot at `index` is newer than the current checkpoint.
 ///
-/// A state that was received before and is not the own one by now was not wanted: consensus had heard of a later term
-/// while it came in. It goes, with its files, whose names the next one may have. If it stayed, the same state sent by the
-/// leader of that term would count as received, and nobody would ever use it.
+/// First removes an earlier snapshot that consensus discarded after seeing a newer term. Otherwise the same
+/// snapshot from the new leader would count as already received and never be installed.
 pub(super) fn is_needed<V: Vfs>(
     executor: &Executor<V>,
-    named: LogIndex,
+    index: LogIndex,
 ) -> Result<bool, StateError> {
     let directory = executor.directory();
     if let Some(unwanted) = directory.received()? {
         directory.remove_received()?;
         directory.remove_segments(numbers(unwanted.index))?;
     }
-    Ok(own_entry(executor)? < Some(named))
+    Ok(own_entry(executor)? < Some(index))
 }
 
 fn own_entry<V: Vfs>(executor: &Executor<V>) -> Result<Option<LogIndex>, StateError> {
@@ -129,7 +126,6 @@ fn own_entry<V: Vfs>(executor: &Executor<V>) -> Result<Option<LogIndex>, StateEr
     Ok(own.map(|manifest| manifest.index))
 }
 
-/// The numbers of the segments of a state received at that entry.
 pub(super) fn numbers(index: LogIndex) -> Range<SegmentId> {
     first_number(index.0)..first_number(index.0.saturating_add(1))
 }
@@ -141,9 +137,8 @@ fn remove<V: Vfs>(executor: &Executor<V>, files: &[Listed]) -> Result<(), StateE
     Ok(())
 }
 
-/// Takes in a database file of etcd, as a leader or an operator gives it. The history goes into
-/// segments as it is read, so memory holds the index and a few runs. Durable only after [`receive`]
-/// or a checkpoint.
+/// Imports an etcd database file. History is written to segments as it is read, so only the index and a few
+/// runs stay in memory. The result is durable only after `persist_snapshot` or a checkpoint.
 ///
 /// # Errors
 ///
@@ -153,26 +148,25 @@ pub fn import<V: Vfs, S: Source>(
     file: &Reader<S>,
     local: Local,
 ) -> Result<Apply, ReceiveError> {
-    let fits = &mut |_| Ok(());
+    let check_space = &mut |_| Ok(());
     import_into(
         executor,
         file,
         local,
         HISTORY_SEGMENT_BYTES,
         &mut Vec::new(),
-        fits,
+        check_space,
     )
 }
 
-/// The same with segments of that size; `files` are those that were written, also after a failure. Before each, `fits`
-/// is asked whether there is room for so many bytes.
+/// `files` collects the written segments, even on failure. `check_space` runs before each segment.
 fn import_into<V: Vfs, S: Source>(
     executor: &Executor<V>,
     file: &Reader<S>,
     local: Local,
     segment_bytes: u64,
     files: &mut Vec<Listed>,
-    fits: &mut dyn FnMut(u64) -> Result<(), ReceiveError>,
+    check_space: &mut dyn FnMut(u64) -> Result<(), ReceiveError>,
 ) -> Result<Apply, ReceiveError> {
     let imported = Imported::read(file)?;
     let mut store = Store::new();
@@ -184,7 +178,7 @@ fn import_into<V: Vfs, S: Source>(
         last = change.revision.main;
         store.import(change.revision, change.is_tombstone, &change.stored)?;
         while let Some(job) = store.take_job() {
-            fits(segment_bytes)?;
+            check_space(segment_bytes)?;
             if let Done::Written { id, segment } = executor.run(Job::Store(job), |_| ())? {
                 files.extend(segment.as_ref().map(Listed::of));
                 store.written(id, segment);
@@ -198,10 +192,9 @@ fn import_into<V: Vfs, S: Source>(
     Ok(Apply::restore(local, imported, store, files.clone()))
 }
 
-/// Makes a state durable beside the own one, under numbers of its own: what
-/// [`crate::core::Input::Snapshot`] asks for. One at a time: not before
-/// [`crate::core::Output::SnapshotDone`] has come for the one before. False when the own state is as
-/// new; then nothing of it is left.
+/// Makes a received snapshot durable next to the current checkpoint, as [`crate::core::Input::Snapshot`]
+/// requires. Must not be called before the previous snapshot's [`crate::core::Output::SnapshotDone`]. Returns
+/// false and removes the snapshot if the current checkpoint is at least as new.
 ///
 /// # Errors
 ///
@@ -233,7 +226,7 @@ pub fn receive<V: Vfs>(executor: &Executor<V>, state: &mut Apply) -> Result<bool
     assert_eq!(
         manifest.segments.len(),
         sealed.segments.len(),
-        "every run was written"
+        "all segments must be written"
     );
     executor.directory().write_received(&manifest)?;
     state.set_files(manifest.segments);

@@ -1,4 +1,4 @@
-//! Takes the state for a checkpoint.
+//! Captures the state for a checkpoint.
 
 use bytes::Bytes;
 use kvorum_proto::ids::{LogIndex, Term};
@@ -23,7 +23,7 @@ pub(crate) struct Sealed {
     pub(crate) body: Bytes,
 }
 
-/// Takes the state as of the last entry applied. The run in memory becomes a segment, which the store then wants written.
+/// Captures the state at the last applied entry. This seals the in-memory run and queues a job to write it.
 pub(crate) fn seal(apply: &mut Apply) -> Sealed {
     let image = apply.store_mut().image();
     let view = apply.read_view();

@@ -1,4 +1,4 @@
-//! Configuration changes as log entries carry them, turned into one checked type.
+//! Membership changes and their encoding in log entries.
 
 use kvorum_proto::ids::MemberId;
 use kvorum_proto::raftpb::{ConfChange, ConfChangeType};
@@ -6,29 +6,29 @@ use kvorum_proto::raftpb::{ConfChange, ConfChangeType};
 use super::Member;
 use super::member::ChangeContext;
 
-/// A change of the roster.
+/// A change to the cluster's membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A new member, with or without a vote.
+    /// Adds a voter or learner.
     Add(Member),
-    /// A learner gets a vote.
+    /// Promotes a learner to a voter.
     Promote(MemberId),
-    /// A member gets the peer addresses that stand here. Raft takes no part in it.
+    /// Updates a member's peer URLs. Raft's configuration is unaffected.
     Update(Member),
-    /// A member leaves, and its id with it.
+    /// Removes a member. Its ID can never be reused.
     Remove(MemberId),
 }
 
-/// A configuration change that no member can have proposed.
+/// Reasons a configuration change is malformed.
 #[derive(Debug, thiserror::Error)]
 pub enum ChangeError {
-    /// The kind is none of the four.
+    /// The change type is unknown.
     #[error("unknown kind of configuration change {0}")]
     Kind(i32),
     /// The context is not the JSON of a member.
     #[error("context of a configuration change is not a member: {0}")]
     Context(#[from] serde_json::Error),
-    /// The context speaks of another member than the change.
+    /// The context and the change have different member IDs.
     #[error("configuration change of member {change} carries member {context}")]
     Differs {
         /// The member named by the change.
@@ -42,7 +42,7 @@ impl Change {
     /// Reads a change from a log entry.
     ///
     /// # Errors
-    /// See [`ChangeError`]; each of them is a broken invariant of the log.
+    /// [`ChangeError`], which means that the log is invalid.
     pub fn from_wire(change: &ConfChange) -> Result<Self, ChangeError> {
         let id = MemberId(change.node_id());
         let number = change.r#type.unwrap_or_default();
@@ -68,8 +68,8 @@ impl Change {
         })
     }
 
-    /// The log form of this change, for the request with the number `request`.
-    pub fn to_wire(&self, request: u64, roster: &super::Roster) -> ConfChange {
+    /// Encodes the change for the log, with the request ID `request`.
+    pub fn to_wire(&self, request: u64, membership: &super::Roster) -> ConfChange {
         let (kind, context) = match self {
             Self::Add(member) if member.is_learner => (
                 ConfChangeType::ConfChangeAddLearnerNode,
@@ -80,7 +80,7 @@ impl Change {
                 member.change_context(false),
             ),
             Self::Promote(id) => {
-                let mut member = roster
+                let mut member = membership
                     .member(*id)
                     .cloned()
                     .unwrap_or_else(|| Member::new(*id, Vec::new(), false));
@@ -101,7 +101,7 @@ impl Change {
         }
     }
 
-    /// The member it is about.
+    /// The affected member.
     pub fn id(&self) -> MemberId {
         match self {
             Self::Add(member) | Self::Update(member) => member.id(),

@@ -1,4 +1,5 @@
-//! Ids are hashes, so that members started with the same words agree on them without talking.
+//! Member and cluster IDs. They are hashes, so members with the same configuration compute them
+//! independently.
 //!
 //! Source: etcd v3.7.1 server/etcdserver/api/membership/member.go (computeMemberID), cluster.go
 //! (genID).
@@ -6,18 +7,17 @@
 use kvorum_proto::ids::{ClusterId, MemberId};
 use sha1::{Digest, Sha1};
 
-/// The id of a member that is there from the beginning: the peer addresses in sorted order, then
-/// the token of the cluster.
+/// The ID of an initial member: a hash of its sorted peer URLs and the cluster token.
 pub fn initial_member_id(peer_urls: &[String], cluster_token: &str) -> MemberId {
     member_id(peer_urls, cluster_token, "")
 }
 
-/// The id of a member that is added to a running cluster, at a time in whole seconds since 1970.
+/// The ID of a member added to a running cluster at the given Unix time.
 pub fn added_member_id(peer_urls: &[String], unix_seconds: i64) -> MemberId {
     member_id(peer_urls, "", &unix_seconds.to_string())
 }
 
-/// The id of a cluster with these first members.
+/// The ID of a cluster with these initial members.
 pub fn cluster_id(members: impl IntoIterator<Item = MemberId>) -> ClusterId {
     let mut ids: Vec<u64> = members.into_iter().map(|id| id.0).collect();
     ids.sort_unstable();

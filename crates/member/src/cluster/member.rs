@@ -1,32 +1,32 @@
-//! One member, and the JSON form it has inside configuration changes.
+//! A member's record and its JSON encoding in configuration changes.
 
 use kvorum_proto::etcdserverpb;
 use kvorum_proto::ids::MemberId;
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// A member as the cluster knows it.
+/// A member's entry in the cluster membership.
 ///
-/// The field names and what is left out when empty are etcd's JSON, which stands in log entries.
+/// The JSON encoding is stored in log entries and must match etcd's.
 /// Source: etcd v3.7.1 server/etcdserver/api/membership/member.go (Member, ConfigChangeContext).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// The id; never 0 in a roster.
+    /// Never 0 for an actual member.
     #[serde(default)]
     id: u64,
-    /// Where other members reach it, in the order given.
+    /// Peer URLs, in the configured order.
     #[serde(rename = "peerURLs", default, deserialize_with = "null_is_empty")]
     pub peer_urls: Vec<String>,
-    /// Whether it has no vote.
+    /// Whether the member is a non-voting learner.
     #[serde(
         rename = "isLearner",
         default,
         skip_serializing_if = "std::ops::Not::not"
     )]
     pub is_learner: bool,
-    /// Its name; empty until it has published itself.
+    /// The name; empty until the member has published its attributes.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name: String,
-    /// Where clients reach it; empty until it has published itself.
+    /// Client URLs; empty until the member has published its attributes.
     #[serde(
         rename = "clientURLs",
         default,
@@ -37,7 +37,7 @@ pub struct Member {
 }
 
 impl Member {
-    /// A member that has not published itself yet.
+    /// Creates a member without a name or client URLs.
     pub fn new(id: MemberId, peer_urls: Vec<String>, is_learner: bool) -> Self {
         Self {
             id: id.0,
@@ -47,20 +47,19 @@ impl Member {
         }
     }
 
-    /// Its id.
+    /// The member ID.
     pub fn id(&self) -> MemberId {
         MemberId(self.id)
     }
 
-    /// Whether it has published itself.
+    /// Whether the member has published its attributes.
     pub fn is_started(&self) -> bool {
         !self.name.is_empty()
     }
 
     /// The context of a configuration change that adds this member at bootstrap or updates it.
     pub fn context(&self) -> Vec<u8> {
-        // A struct of strings and numbers has no way to fail.
-        serde_json::to_vec(self).expect("a member always has a JSON form")
+        serde_json::to_vec(self).expect("a member always serializes")
     }
 
     /// The context of a configuration change that adds this member to a running cluster, or
@@ -70,10 +69,10 @@ impl Member {
             member: self.clone(),
             is_promote,
         };
-        serde_json::to_vec(&context).expect("a member always has a JSON form")
+        serde_json::to_vec(&context).expect("a member always serializes")
     }
 
-    /// The form clients see.
+    /// Converts to the client API's message.
     pub fn to_wire(&self) -> etcdserverpb::Member {
         etcdserverpb::Member {
             id: self.id,
@@ -85,7 +84,7 @@ impl Member {
     }
 }
 
-/// The context of a configuration change: a member, and whether it stands there to be promoted.
+/// The JSON in `ConfChange::context`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct ChangeContext {
     #[serde(flatten)]
@@ -94,7 +93,7 @@ pub(super) struct ChangeContext {
     pub(super) is_promote: bool,
 }
 
-/// Go writes a list that was never made as `null`.
+/// Go encodes a nil slice as `null`.
 fn null_is_empty<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     Ok(Option::deserialize(deserializer)?.unwrap_or_default())
 }

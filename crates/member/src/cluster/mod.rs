@@ -1,10 +1,9 @@
-//! Who belongs to the cluster, and what everybody agreed on beside keys and leases.
+//! Cluster membership and versions.
 //!
-//! - [`Roster`]: the members and the ids that may never come back. Changed by configuration
-//!   changes and by what members publish about themselves, both through the log.
-//! - [`Member`]: one of them, with the JSON form it has in log entries.
-//! - [`identity`]: how ids are computed.
-//! - [`Version`]: the version of the cluster, and the rules of a downgrade.
+//! - [`Roster`]: the current members and the removed IDs. Changes only through the log.
+//! - [`Member`]: one member, and its JSON encoding in log entries.
+//! - [`identity`]: how IDs are computed.
+//! - [`Version`]: the cluster version and the rules for downgrades.
 
 mod change;
 pub mod identity;

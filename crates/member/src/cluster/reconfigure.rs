@@ -1,5 +1,4 @@
-//! What is asked before a change is proposed, so that the cluster keeps a quorum of members that
-//! have really started.
+//! Checks made before proposing a membership change, so that the cluster keeps a quorum of started members.
 //!
 //! Source: etcd v3.7.1 server/etcdserver/api/membership/cluster.go (IsReadyToAddVotingMember,
 //! IsReadyToRemoveVotingMember, IsReadyToPromoteMember), server/etcdserver/server.go (moveLeader).
@@ -9,43 +8,42 @@ use kvorum_proto::ids::MemberId;
 use super::{Member, Roster};
 use crate::request_error::RequestError;
 
-/// Whether the started voters are still a quorum when a voter that has not started comes in. One
-/// lone started voter may always get a second.
-pub fn ready_to_add_voter(roster: &Roster) -> bool {
-    let (started, voters) = count(roster.voters());
+/// Whether the started voters still form a quorum after adding an unstarted one. A single-member cluster may
+/// always add a second voter.
+pub fn ready_to_add_voter(membership: &Roster) -> bool {
+    let (started, voters) = count(membership.voters());
     (started == 1 && voters == 1) || started >= quorum(voters + 1)
 }
 
-/// Whether the started voters that remain are a quorum of the remaining ones.
-pub fn ready_to_remove_voter(roster: &Roster, leaving: MemberId) -> bool {
-    let (started, voters) = count(roster.voters().filter(|member| member.id() != leaving));
+/// Whether the started voters still form a quorum after the removal.
+pub fn ready_to_remove_voter(membership: &Roster, leaving: MemberId) -> bool {
+    let (started, voters) = count(membership.voters().filter(|member| member.id() != leaving));
     started >= quorum(voters)
 }
 
-/// Whether the started voters, the learner counted among them, are a quorum.
-pub fn ready_to_promote(roster: &Roster, learner: MemberId) -> bool {
-    let counted = roster
+/// Whether the started voters still form a quorum after the promotion.
+pub fn ready_to_promote(membership: &Roster, learner: MemberId) -> bool {
+    let counted = membership
         .members()
         .filter(|member| !member.is_learner || member.id() == learner);
     let (started, voters) = count(counted);
     started >= quorum(voters)
 }
 
-/// Answers a request to hand the leadership over, where `this` member got it; true when nothing
-/// is to be done because the leader itself is meant.
+/// Validates a leadership transfer. Returns true if the target is already the leader.
 ///
 /// # Errors
-/// `NotLeader` when another member leads, `BadLeaderTransferee` when the target is no voter.
+/// `NotLeader`, or `BadLeaderTransferee` if the target is not a voter.
 pub fn move_leader(
-    roster: &Roster,
-    this: MemberId,
+    membership: &Roster,
+    local_id: MemberId,
     leader: MemberId,
     target: MemberId,
 ) -> Result<bool, RequestError> {
-    if this != leader {
+    if local_id != leader {
         return Err(RequestError::NotLeader);
     }
-    match roster.member(target) {
+    match membership.member(target) {
         Some(member) if !member.is_learner => Ok(target == leader),
         _ => Err(RequestError::BadLeaderTransferee),
     }

@@ -1,4 +1,4 @@
-//! How an operator replaces a member whose disk is not the one that it had.
+//! Instructions for replacing a member whose data was lost or rolled back.
 
 use std::fmt;
 
@@ -8,8 +8,8 @@ use super::Member;
 
 /// The commands that remove a member and add it again, as text for an operator.
 ///
-/// A member that forgot what it acknowledged and whom it voted for must not return under its old ID: together with
-/// another member it could elect a leader that lacks acknowledged writes.
+/// A member that lost its votes and acknowledged entries must not rejoin under its old ID: it could help
+/// elect a leader that lacks acknowledged writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Replacement {
     /// The member to be replaced.
@@ -19,7 +19,8 @@ pub struct Replacement {
 }
 
 impl Replacement {
-    /// How `id` is replaced, as far as `members` tell; `name` and `peer_urls` fill in what they do not.
+    /// Builds the instructions for member `id`. `name` and `peer_urls` are fallbacks for data missing from
+    /// `members`.
     pub fn of<'a>(
         id: MemberId,
         members: impl IntoIterator<Item = &'a Member>,
@@ -66,7 +67,6 @@ impl fmt::Display for Replacement {
     }
 }
 
-/// A word as a shell takes it.
 fn quoted(word: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:/,@%+=".contains(&byte);
     if !word.is_empty() && word.bytes().all(is_plain) {

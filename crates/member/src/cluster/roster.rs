@@ -10,8 +10,7 @@ use crate::request_error::RequestError;
 
 /// The members and the removed ids.
 ///
-/// Invariants: a member stands under its own id; no id is both present and removed; a removed id
-/// stays removed.
+/// Invariants: each member is keyed by its own ID; no ID is both present and removed; removal is permanent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Roster {
     members: BTreeMap<MemberId, Member>,
@@ -19,7 +18,7 @@ pub struct Roster {
 }
 
 impl Roster {
-    /// Nobody.
+    /// Creates an empty membership.
     pub fn new() -> Self {
         Self::default()
     }
@@ -54,10 +53,9 @@ impl Roster {
         self.members().map(Member::to_wire).collect()
     }
 
-    /// Says whether a change fits what is there.
+    /// Validates a change against the current membership.
     ///
-    /// How many learners are allowed is each member's own setting and therefore no part of this:
-    /// see [`Roster::check_learners`].
+    /// The learner limit is a local setting, so [`Roster::check_learners`] checks it separately.
     ///
     /// # Errors
     /// `MemberNotFound`, `MemberExist`, `PeerUrlExist` or `MemberNotLearner`.
@@ -82,10 +80,10 @@ impl Roster {
         }
     }
 
-    /// Says, before a learner is proposed, whether there may be one more.
+    /// Checks, before proposing it, that another learner may be added.
     ///
     /// # Errors
-    /// `TooManyLearners` when `learners_max` are there.
+    /// `TooManyLearners` if there are already `learners_max`.
     pub fn check_learners(&self, learners_max: usize) -> Result<(), RequestError> {
         let learners = self.members().filter(|member| member.is_learner).count();
         if learners < learners_max {
@@ -95,7 +93,7 @@ impl Roster {
         }
     }
 
-    /// Carries a change out. It was checked against this roster.
+    /// Applies a validated change.
     pub fn apply(&mut self, change: Change) {
         match change {
             Change::Add(member) => {
@@ -118,8 +116,7 @@ impl Roster {
         }
     }
 
-    /// Writes down what a member published about itself; false when nobody has this id. For a
-    /// removed id nothing happens.
+    /// Records a member's name and client URLs. Returns false for an unknown ID; a removed ID is ignored.
     pub fn publish(&mut self, id: MemberId, name: String, client_urls: Vec<String>) -> bool {
         match self.members.get_mut(&id) {
             Some(member) => {
@@ -131,11 +128,10 @@ impl Roster {
         }
     }
 
-    /// No other member may have one of these peer addresses.
-    fn check_urls(&self, wanted: &Member) -> Result<(), RequestError> {
-        let others = self.members().filter(|other| other.id() != wanted.id());
+    fn check_urls(&self, member: &Member) -> Result<(), RequestError> {
+        let others = self.members().filter(|other| other.id() != member.id());
         let taken: BTreeSet<&String> = others.flat_map(|other| &other.peer_urls).collect();
-        if wanted.peer_urls.iter().any(|url| taken.contains(url)) {
+        if member.peer_urls.iter().any(|url| taken.contains(url)) {
             return Err(RequestError::PeerUrlExist);
         }
         Ok(())

@@ -16,11 +16,11 @@ fn member(id: u64, name: &str, is_learner: bool) -> Member {
 }
 
 fn roster(members: &[Member]) -> Roster {
-    let mut roster = Roster::new();
+    let mut membership = Roster::new();
     for member in members {
-        roster.apply(Change::Add(member.clone()));
+        membership.apply(Change::Add(member.clone()));
     }
-    roster
+    membership
 }
 
 #[test]
@@ -57,8 +57,8 @@ fn ids_are_those_of_official_members() {
 #[test]
 fn an_added_member_id_depends_on_time_and_not_on_the_order_of_urls() {
     let urls = ["http://a:1".to_owned(), "http://b:1".to_owned()];
-    let turned = [urls[1].clone(), urls[0].clone()];
-    assert_eq!(added_member_id(&urls, 5), added_member_id(&turned, 5));
+    let reversed = [urls[1].clone(), urls[0].clone()];
+    assert_eq!(added_member_id(&urls, 5), added_member_id(&reversed, 5));
     assert_ne!(added_member_id(&urls, 5), added_member_id(&urls, 6));
     assert_eq!(added_member_id(&urls, 5), initial_member_id(&urls, "5"));
 }
@@ -194,17 +194,17 @@ fn publishing_reaches_members_and_ignores_removed_ones() {
 #[test]
 fn changes_keep_a_quorum_of_started_members() {
     let alone = roster(&[member(1, "a", false)]);
-    assert!(ready_to_add_voter(&alone), "a lone member may get a second");
+    assert!(ready_to_add_voter(&alone), "a single voter may add a second");
     assert!(!ready_to_remove_voter(&alone, MemberId(1)));
     assert!(!ready_to_add_voter(&roster(&[member(1, "", false)])));
     let two = roster(&[member(1, "a", false), member(2, "", false)]);
     assert!(!ready_to_add_voter(&two));
     assert!(ready_to_remove_voter(&two, MemberId(2)));
     assert!(!ready_to_remove_voter(&two, MemberId(1)));
-    let learning = roster(&[member(1, "a", false), member(2, "b", true)]);
-    assert!(ready_to_promote(&learning, MemberId(2)));
-    let silent = roster(&[member(1, "a", false), member(2, "", true)]);
-    assert!(!ready_to_promote(&silent, MemberId(2)));
+    let started_learner = roster(&[member(1, "a", false), member(2, "b", true)]);
+    assert!(ready_to_promote(&started_learner, MemberId(2)));
+    let unstarted_learner = roster(&[member(1, "a", false), member(2, "", true)]);
+    assert!(!ready_to_promote(&unstarted_learner, MemberId(2)));
 }
 
 #[test]

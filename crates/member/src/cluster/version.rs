@@ -1,4 +1,4 @@
-//! The version of the cluster: the lowest version of its members, which all of them can speak.
+//! The cluster version, which is the lowest version among the members.
 //!
 //! Source: etcd v3.7.1 server/etcdserver/v3_server.go (Downgrade), version/downgrade.go,
 //! server/etcdserver/api/membership/cluster.go (SetVersion).
@@ -10,38 +10,38 @@ use kvorum_proto::etcdserverpb::DowngradeInfo;
 
 use crate::request_error::RequestError;
 
-/// The version this member speaks and announces.
+/// The etcd version that this server implements and reports.
 pub const SERVER_VERSION: Version = Version {
     major: 3,
     minor: 7,
     patch: 1,
 };
-/// The version of a cluster whose members all speak ours.
+/// The cluster version once all members run this release.
 pub const CLUSTER_VERSION: Version = Version {
     major: 3,
     minor: 7,
     patch: 0,
 };
-/// The version of what is stored, once the cluster has ours.
+/// The storage version once all members run this release.
 pub const STORAGE_VERSION: Version = Version {
     major: 3,
     minor: 7,
     patch: 0,
 };
 
-/// A version of three numbers. Versions of clusters have patch 0.
+/// A `major.minor.patch` version. Cluster versions have patch 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version {
-    /// Raised when nothing old is understood.
+    /// The major version.
     pub major: u64,
-    /// Raised by a feature release.
+    /// The minor version.
     pub minor: u64,
-    /// Raised by a fix.
+    /// The patch version.
     pub patch: u64,
 }
 
 impl Version {
-    /// Major and minor with patch 0, as versions of clusters are.
+    /// Sets the patch to 0, as in cluster versions.
     pub fn of_cluster(self) -> Self {
         Self { patch: 0, ..self }
     }
@@ -51,7 +51,7 @@ impl Version {
         format!("{}.{}", self.major, self.minor)
     }
 
-    /// The only version that a cluster of this version can go down to.
+    /// The previous minor version, which is the only valid downgrade target.
     pub fn below(self) -> Option<Self> {
         Some(Self {
             minor: self.minor.checked_sub(1)?,
@@ -67,15 +67,15 @@ impl fmt::Display for Version {
     }
 }
 
-/// A text that is no version.
+/// A version string could not be parsed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("not a version of three numbers")]
+#[error("not in major.minor.patch format")]
 pub struct VersionError;
 
 impl FromStr for Version {
     type Err = VersionError;
 
-    /// Reads three numbers; what follows a `-` or `+` is left out.
+    /// Ignores pre-release and build suffixes.
     fn from_str(text: &str) -> Result<Self, VersionError> {
         let numbers = text.split(['-', '+']).next().unwrap_or_default();
         let mut parts = numbers.split('.').map(|part| {
@@ -100,10 +100,10 @@ impl FromStr for Version {
     }
 }
 
-/// A running downgrade.
+/// The cluster's downgrade status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Downgrade {
-    /// The target as it stands in the log; none when no downgrade runs.
+    /// The target version as logged; `None` if no downgrade is in progress.
     pub target: Option<String>,
 }
 
@@ -119,7 +119,7 @@ impl Downgrade {
             .filter(|target| Some(*target) == cluster)
     }
 
-    /// The form clients see.
+    /// Converts to the client API's message.
     pub fn to_wire(&self) -> DowngradeInfo {
         DowngradeInfo {
             enabled: self.target.is_some(),
@@ -128,7 +128,7 @@ impl Downgrade {
     }
 }
 
-/// Reads the target of a downgrade: `X.Y`, or `X.Y.Z` of which the patch is dropped.
+/// Parses a downgrade target, `X.Y` or `X.Y.Z`. The patch is ignored.
 ///
 /// # Errors
 /// `WrongDowngradeVersionFormat`.
@@ -141,8 +141,7 @@ pub fn downgrade_target(text: &str) -> Result<Version, RequestError> {
         .map_err(|_| RequestError::WrongDowngradeVersionFormat)
 }
 
-/// Says whether a downgrade to `target` may begin; the answer of a validation, and the check
-/// before one is switched on.
+/// Checks that a downgrade to `target` may start. Used by both `validate` and `enable`.
 ///
 /// # Errors
 /// `ClusterVersionUnavailable`, `InvalidDowngradeTargetVersion` or `DowngradeInProcess`.

@@ -1,4 +1,4 @@
-//! How a log begins, and what is checked before an old one is taken up again.
+//! Creates the initial Raft log and validates a recovered one.
 
 use bytes::Bytes;
 use kvorum_proto::ids::MemberId;
@@ -8,7 +8,7 @@ use raft::eraftpb;
 
 use super::convert::{self, ConvertError};
 
-/// A member of a cluster that is about to be born.
+/// An initial member of a new cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitialMember {
     /// The member.
@@ -17,11 +17,11 @@ pub struct InitialMember {
     pub context: Bytes,
 }
 
-/// Why a recovered log cannot be taken up.
+/// Reasons Raft cannot start from a recovered log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
-    /// The log has no raft state: the member stopped before its first write was durable. Nothing
-    /// was promised to anybody, so the cluster may be bootstrapped again over what is there.
+    /// The log has no hard state: the member stopped before its first write was durable. Nothing was
+    /// acknowledged, so it is safe to bootstrap again.
     #[error("the log ends before its bootstrap was finished")]
     Unfinished,
     /// The recorded commit index is not covered by the entries.
@@ -38,13 +38,12 @@ pub enum RestoreError {
     #[error(transparent)]
     Entry(#[from] ConvertError),
     /// The raft crate refused the configuration.
-    #[error("raft refused its set-up: {0}")]
+    #[error("invalid raft configuration: {0}")]
     Raft(String),
 }
 
-/// The first entries and the raft state of a new cluster: one change per member that adds it, all
-/// at term 1 and committed by definition. Every member of the cluster writes the same, so the order
-/// is by id.
+/// The first entries and hard state of a new cluster: one committed configuration change per member, at term
+/// 1. They are sorted by ID so that all members write the same log.
 /// Source: raft 3.6 `bootstrap.go`, `RawNode.Bootstrap`.
 pub fn initial_entries(members: &[InitialMember]) -> (Vec<raftpb::Entry>, raftpb::HardState) {
     let mut members: Vec<&InitialMember> = members.iter().collect();
@@ -76,7 +75,7 @@ fn add(index: u64, member: &InitialMember) -> raftpb::Entry {
     }
 }
 
-/// Entries and raft state in the crate's form, checked as far as the crate would panic.
+/// Converts entries and hard state to raft-rs types, rejecting anything that would make it panic.
 ///
 /// # Errors
 /// See [`RestoreError`].

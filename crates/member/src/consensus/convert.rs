@@ -1,25 +1,23 @@
-//! Between etcd's raft messages (our generated types) and the raft crate's own.
+//! Converts between etcd's Raft types (`raftpb`) and those of raft-rs (`eraftpb`).
 //!
-//! The two families look alike and are not: the crate panics at enum values it does not know,
-//! numbers configuration changes in another way (its 2 adds a learner, which is 3 in etcd, where 2
-//! updates a member), and uses message fields 13 to 16 for things of its own. So nothing that came
-//! from a disk or a network reaches the crate before it was checked here, and the crate never
-//! decodes such bytes.
+//! The two look alike but are incompatible. raft-rs panics on unknown enum values, numbers configuration
+//! changes differently (its 2 adds a learner; etcd's 2 updates a member and 3 adds a learner), and uses
+//! message fields 13 to 16 for its own purposes. So all data from disk or network is decoded and validated
+//! here first.
 //!
-//! The crate does decode one thing, the data of a configuration change that is proposed to a
-//! leader, and only to learn whether it leaves a joint configuration. It gets a stand-in with that
-//! one property ([`stand_in`]); the true bytes travel in the crate's `context` field, which etcd
-//! does not have. On the way out they become the data again.
+//! raft-rs does decode a proposed configuration change, but only to see whether it leaves a joint
+//! configuration. It gets a placeholder with that one property ([`stand_in`]). The real bytes travel in the
+//! entry's `context` field, which etcd lacks, and are moved back on the way out.
 
 use bytes::Bytes;
 use kvorum_proto::{raftpb, walpb};
 use prost::Message as _;
 use raft::eraftpb;
 
-/// A change that is not empty, as the crate encodes it: one change with all fields at zero.
+/// A non-empty `ConfChangeV2` in raft-rs encoding: one change with all fields zero.
 const STAND_IN_CHANGE: &[u8] = &[0x12, 0x00];
 
-/// What makes a message or an entry unfit for the raft crate.
+/// Reasons a message or entry cannot be passed to raft-rs.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConvertError {
     /// An entry has a type that etcd does not define.
@@ -40,7 +38,7 @@ pub enum ConvertError {
     /// A message lacks the sender.
     #[error("message without sender")]
     Sender,
-    /// A message type that carries entries has none, or another number than it must have.
+    /// The number of entries is invalid for the message type.
     #[error("message type {kind} with {entries} entries")]
     EntryCount {
         /// The number of the message type.
@@ -48,25 +46,25 @@ pub enum ConvertError {
         /// How many entries it has.
         entries: usize,
     },
-    /// Entries do not follow one another.
+    /// Entries are not consecutive, or their terms decrease.
     #[error("entry with index {found} and term {term} where index {expected} was expected")]
     EntryOrder {
-        /// The index that should come.
+        /// The expected index.
         expected: u64,
-        /// The index that came.
+        /// The entry's index.
         found: u64,
-        /// The term that came.
+        /// The entry's term.
         term: u64,
     },
-    /// A message carries a snapshot where none may come, or lacks it where one must come.
-    #[error("a snapshot without its state, or none where one belongs")]
+    /// A snapshot is unexpected, missing or has invalid metadata.
+    #[error("unexpected, missing or invalid snapshot in raft message")]
     Snapshot,
-    /// The configuration of a snapshot is none that members agree on one change at a time.
-    #[error("snapshot with an impossible configuration")]
+    /// A snapshot's configuration is invalid or joint.
+    #[error("snapshot with an invalid configuration")]
     Configuration,
 }
 
-/// A checked entry in the crate's form.
+/// Validates an entry and converts it for raft-rs.
 ///
 /// # Errors
 /// An unknown type, or a configuration change that does not parse or has unknown values.
@@ -92,8 +90,7 @@ pub(crate) fn entry_in(entry: raftpb::Entry) -> Result<eraftpb::Entry, ConvertEr
     Ok(out)
 }
 
-/// An entry of the crate in etcd's form. Fields are written even when zero, as etcd does; data is
-/// left out when empty.
+/// Like etcd, writes zero fields but omits empty data.
 pub(crate) fn entry_out(entry: eraftpb::Entry) -> raftpb::Entry {
     let (kind, data) = match entry.entry_type {
         eraftpb::EntryType::EntryNormal => (raftpb::EntryType::EntryNormal, entry.data),
@@ -110,14 +107,14 @@ pub(crate) fn entry_out(entry: eraftpb::Entry) -> raftpb::Entry {
     }
 }
 
-/// What the crate sees instead of the bytes of a configuration change: as empty or not empty as the
-/// true one. The bytes are checked on the way.
+/// Validates a configuration change and returns the placeholder for raft-rs, which is an empty change exactly
+/// if the real one is.
 fn stand_in(kind: eraftpb::EntryType, data: &Bytes, index: u64) -> Result<Bytes, ConvertError> {
     if kind == eraftpb::EntryType::EntryConfChange {
         let change = raftpb::ConfChange::decode(data.clone())
             .map_err(|_| ConvertError::ConfChange(index))?;
         check_change(change.r#type)?;
-        // The crate takes every change of the first kind for one that is not empty.
+        // raft-rs treats every V1 change as non-empty.
         return Ok(Bytes::new());
     }
     let change =
@@ -142,9 +139,8 @@ fn check_change(kind: Option<i32>) -> Result<raftpb::ConfChangeType, ConvertErro
     raftpb::ConfChangeType::try_from(kind).map_err(|_| ConvertError::ConfChangeType(kind))
 }
 
-/// A committed configuration change in the crate's form; `None` where the set of voters and
-/// learners stays as it is: an update of a member's addresses, and a change that apply refused (its
-/// member is then 0).
+/// Returns `None` if the voters and learners stay the same: for a URL update, or a change that apply rejected
+/// (node ID 0).
 ///
 /// # Errors
 /// An unknown change type.
@@ -168,7 +164,6 @@ pub(crate) fn change_in(
     Ok(Some(out))
 }
 
-/// The hard state in etcd's form, all fields written.
 pub(crate) fn hard_state_out(state: &eraftpb::HardState) -> raftpb::HardState {
     raftpb::HardState {
         term: Some(state.term),
@@ -177,7 +172,7 @@ pub(crate) fn hard_state_out(state: &eraftpb::HardState) -> raftpb::HardState {
     }
 }
 
-/// The configuration in etcd's form, every list ascending: the crate's own order depends on a hash.
+/// Sorts the lists, which raft-rs returns in hash order.
 pub(crate) fn conf_state_out(state: &eraftpb::ConfState) -> raftpb::ConfState {
     let sorted = |ids: &[u64]| {
         let mut ids = ids.to_vec();
@@ -193,7 +188,6 @@ pub(crate) fn conf_state_out(state: &eraftpb::ConfState) -> raftpb::ConfState {
     }
 }
 
-/// A configuration in the crate's form.
 pub(crate) fn conf_state_in(state: &raftpb::ConfState) -> eraftpb::ConfState {
     eraftpb::ConfState {
         voters: state.voters.clone(),
@@ -205,10 +199,10 @@ pub(crate) fn conf_state_in(state: &raftpb::ConfState) -> eraftpb::ConfState {
     }
 }
 
-/// A checked message from a peer in the crate's form.
+/// Validates a peer's message and converts it for raft-rs.
 ///
 /// # Errors
-/// Whatever would make the crate panic or misread: see [`ConvertError`].
+/// [`ConvertError`] for anything that raft-rs would panic on or misinterpret.
 pub(crate) fn message_in(message: raftpb::Message) -> Result<eraftpb::Message, ConvertError> {
     let number = message.r#type.unwrap_or_default();
     let kind = message_type_in(number)?;
@@ -241,11 +235,10 @@ pub(crate) fn message_in(message: raftpb::Message) -> Result<eraftpb::Message, C
     Ok(out)
 }
 
-/// A checked message with a snapshot in the crate's form. The crate sees where the snapshot stands,
-/// never what is in it.
+/// Validates a snapshot message and converts it for raft-rs, which sees only the metadata.
 ///
 /// # Errors
-/// Whatever would make the crate panic or misread: see [`ConvertError`].
+/// [`ConvertError`] for anything that raft-rs would panic on or misinterpret.
 pub(crate) fn snapshot_in(message: &raftpb::Message) -> Result<eraftpb::Message, ConvertError> {
     if message.r#type.unwrap_or_default() != raftpb::MessageType::MsgSnap as i32 {
         return Err(ConvertError::Snapshot);
@@ -263,14 +256,14 @@ pub(crate) fn snapshot_in(message: &raftpb::Message) -> Result<eraftpb::Message,
         return Err(ConvertError::Snapshot);
     }
     check_configuration(&conf_state)?;
-    let mut inside = eraftpb::SnapshotMetadata {
+    let mut converted = eraftpb::SnapshotMetadata {
         index: metadata.index(),
         term: metadata.term(),
         ..Default::default()
     };
-    inside.set_conf_state(conf_state_in(&conf_state));
+    converted.set_conf_state(conf_state_in(&conf_state));
     let mut snapshot = eraftpb::Snapshot::default();
-    snapshot.set_metadata(inside);
+    snapshot.set_metadata(converted);
     let mut out = eraftpb::Message {
         msg_type: eraftpb::MessageType::MsgSnapshot,
         to: message.to(),
@@ -282,7 +275,7 @@ pub(crate) fn snapshot_in(message: &raftpb::Message) -> Result<eraftpb::Message,
     Ok(out)
 }
 
-/// Somebody votes, nobody twice, nobody is 0, and no change is half done.
+/// Requires at least one voter, unique nonzero IDs, and no joint configuration.
 fn check_configuration(state: &raftpb::ConfState) -> Result<(), ConvertError> {
     let mut members: Vec<u64> = [&state.voters[..], &state.learners[..]].concat();
     members.sort_unstable();
@@ -320,7 +313,7 @@ fn check_entries(
     }
 }
 
-/// Checks that entries follow `index` without a gap and that terms never fall.
+/// Checks that entries follow `index` without gaps and that terms never decrease.
 ///
 /// # Errors
 /// [`ConvertError::EntryOrder`] with the first entry out of order.
@@ -345,8 +338,7 @@ pub(crate) fn check_order(
     Ok(())
 }
 
-/// The numbers up to 18 mean the same on both sides; of the rest and of the types that a member
-/// only sends to itself none may come from a peer.
+/// Types up to 18 have the same numbers in both. Higher and local-only types are rejected.
 fn message_type_in(number: i32) -> Result<eraftpb::MessageType, ConvertError> {
     use eraftpb::MessageType as Theirs;
     use raftpb::MessageType as Ours;
@@ -381,7 +373,7 @@ fn message_type_in(number: i32) -> Result<eraftpb::MessageType, ConvertError> {
     })
 }
 
-/// A snapshot of the crate in etcd's form, without its state.
+/// Converts only the metadata.
 fn snapshot_out(snapshot: &eraftpb::Snapshot) -> raftpb::Snapshot {
     let metadata = snapshot.get_metadata();
     raftpb::Snapshot {
@@ -394,7 +386,6 @@ fn snapshot_out(snapshot: &eraftpb::Snapshot) -> raftpb::Snapshot {
     }
 }
 
-/// The same as the log records it.
 pub(crate) fn snapshot_record(snapshot: &eraftpb::Snapshot) -> walpb::Snapshot {
     let metadata = snapshot.get_metadata();
     walpb::Snapshot {
@@ -404,8 +395,7 @@ pub(crate) fn snapshot_record(snapshot: &eraftpb::Snapshot) -> walpb::Snapshot {
     }
 }
 
-/// A message of the crate in etcd's form; its private fields (priority, term of the commit index,
-/// snapshot request) stay behind.
+/// Drops the fields that only raft-rs has: priority, commit term and snapshot request.
 pub(crate) fn message_out(mut message: eraftpb::Message) -> raftpb::Message {
     let entries: Vec<_> = message.take_entries().into();
     let context = message.take_context();
@@ -480,8 +470,8 @@ mod tests {
             change_entry(raftpb::EntryType::EntryConfChangeV2, v2.encode_to_vec()),
             change_entry(raftpb::EntryType::EntryConfChangeV2, vec![]),
         ] {
-            let inside = entry_in(entry.clone()).expect("known types");
-            assert_eq!(entry_out(inside), entry);
+            let converted = entry_in(entry.clone()).expect("known types");
+            assert_eq!(entry_out(converted), entry);
         }
     }
 
@@ -559,7 +549,7 @@ mod tests {
         };
         assert_eq!(kind(0, 5), Some(eraftpb::ConfChangeType::AddNode));
         assert_eq!(kind(1, 5), Some(eraftpb::ConfChangeType::RemoveNode));
-        assert_eq!(kind(2, 5), None, "an update changes the roster only");
+        assert_eq!(kind(2, 5), None, "a URL update does not affect Raft");
         assert_eq!(kind(3, 5), Some(eraftpb::ConfChangeType::AddLearnerNode));
         assert_eq!(kind(0, 0), None, "a refused change changes nothing");
     }

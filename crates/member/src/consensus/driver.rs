@@ -1,4 +1,4 @@
-//! The driver of the raft crate; see the folder's door for the theory.
+//! Drives raft-rs. See the parent module for an overview.
 
 mod inputs;
 mod turn;
@@ -24,17 +24,17 @@ use super::{
 };
 use crate::spare::Spare;
 
-/// One turn of the crate hands out this part of the credit of apply at most.
+/// One `Ready` may use at most this fraction of apply's credit.
 const TURNS_PER_CREDIT: u64 = 4;
 
-/// One member's consensus: inputs by [`input`](Self::input), then [`poll`](Self::poll), then
-/// outputs by [`take_output`](Self::take_output) until there is none.
+/// The Raft state machine of one member. Call [`input`](Self::input), then [`poll`](Self::poll), then drain
+/// [`take_output`](Self::take_output).
 pub struct Consensus {
     config: Config,
     node: RawNode<MemoryLog>,
     /// Ticks since the start.
     now: u64,
-    /// Proposals that did not reach the crate yet, oldest first, with the tick at which they came.
+    /// Proposals not yet passed to raft-rs, with their arrival tick, oldest first.
     held: VecDeque<(u64, Held)>,
     held_bytes: usize,
     reads: Reads,
@@ -43,41 +43,39 @@ pub struct Consensus {
     /// The last index given to `flow`.
     handed_out: LogIndex,
     leadership: Leadership,
-    /// Snapshots on their way to the disk, oldest first, with the ticket that they wait for.
+    /// Snapshots waiting for a WAL ticket to become durable, oldest first.
     installing: VecDeque<(Ticket, LogIndex)>,
-    /// A checkpoint of which the log has to be told.
+    /// A checkpoint that still needs its WAL record.
     checkpointed: Option<walpb::Snapshot>,
-    /// Where the configuration was last taken from a snapshot: older changes are in it.
+    /// The index of the last snapshot, whose configuration includes all earlier changes.
     configured: LogIndex,
     fast_election: Option<FastElection>,
-    /// What was committed before this start.
+    /// The commit index at startup.
     replay_end: LogIndex,
-    /// The first write of a new cluster, or of one that goes on with this member alone; nothing else
-    /// happens until it is durable.
+    /// The initial write of a new or forced new cluster. Nothing else happens until it is durable.
     birth: Option<Ticket>,
-    /// Set until the log was replayed and, by a lone voter, the first campaign begun.
+    /// Set until the log is replayed and, for a single voter, the first campaign has started.
     starting: bool,
     /// Set while the log has nothing but the founding entries.
     first_start: Option<FirstStart>,
-    /// The peers whose logs were compared, until all were.
+    /// The peers whose logs match ours; `None` when no comparison is pending.
     compared: Option<BTreeSet<u64>>,
-    /// The disk is the wrong one: this member takes part in nothing more.
+    /// Set when the data turns out to be lost or outdated. All further inputs are ignored.
     halted: bool,
-    /// Whether the first poll was made: the start itself is its work.
+    /// Whether `poll` has run, which is needed once at startup.
     polled: bool,
-    /// How many snapshots were sent, and the newest to each peer until it is known what became of it.
+    /// Numbers outgoing snapshots. The map holds the latest one in flight per peer.
     snapshots_sent: u64,
     snapshots: BTreeMap<MemberId, SnapshotNumber>,
-    /// Of proposals that were taken in, and of the ids of those that the crate is given.
+    /// Reused allocations.
     spare_proposals: Spare<Proposal>,
     spare_ids: Spare<RequestId>,
     outputs: VecDeque<Output>,
 }
 
-/// A proposal in the crate's form.
 struct Held {
     id: RequestId,
-    /// The only term in which it counts, and only while this member leads.
+    /// If set, the proposal is dropped unless this member is the leader in that term.
     only_in: Option<u64>,
     entry: eraftpb::Entry,
 }
@@ -89,11 +87,10 @@ impl Held {
 }
 
 impl Consensus {
-    /// The first start of a member of a new cluster: its log begins with one configuration change
-    /// per initial member.
+    /// Starts a member of a new cluster. The log begins with one configuration change per initial member.
     ///
     /// # Errors
-    /// When the settings do not fit together.
+    /// If the configuration is invalid.
     pub fn bootstrap(config: Config, members: &[InitialMember]) -> Result<Self, RestoreError> {
         let (entries, hard_state) = bootstrap::initial_entries(members);
         let mut voters: Vec<u64> = members.iter().map(|member| member.id.0).collect();
@@ -102,8 +99,8 @@ impl Consensus {
             voters,
             ..Default::default()
         };
-        let (inside, state) = bootstrap::check((0, 0), entries.clone(), hard_state)?;
-        let mut consensus = Self::start(config, (0, 0), inside, state, conf_state)?;
+        let (converted, state) = bootstrap::check((0, 0), entries.clone(), hard_state)?;
+        let mut consensus = Self::start(config, (0, 0), converted, state, conf_state)?;
         let ticket = consensus.gates.next_ticket();
         consensus.birth = Some(ticket);
         consensus.replay_end = LogIndex(0);
@@ -116,22 +113,20 @@ impl Consensus {
         Ok(consensus)
     }
 
-    /// The first start of a member that joins a cluster which exists: its log is empty, and the
-    /// leader sends all of it.
+    /// Starts a member that joins an existing cluster with an empty log.
     ///
     /// # Errors
-    /// When the settings do not fit together.
+    /// If the configuration is invalid.
     pub fn join(config: Config) -> Result<Self, RestoreError> {
         let nothing = (HardState::default(), ConfState::default());
         Self::start(config, (0, 0), Vec::new(), nothing.0, nothing.1)
     }
 
-    /// A later start, from what the write-ahead log held. The configuration at `snapshot` is the
-    /// one recorded with it; a log from its beginning has none, and configuration changes bring it
-    /// about as they are applied again.
+    /// Restarts from the recovered WAL. The configuration comes from `snapshot`; without one, it is rebuilt
+    /// by replaying configuration changes.
     ///
     /// # Errors
-    /// When the log cannot be taken up; see [`RestoreError`].
+    /// [`RestoreError`] if the log is invalid.
     pub fn restore(
         config: Config,
         snapshot: &walpb::Snapshot,
@@ -150,11 +145,11 @@ impl Consensus {
         )
     }
 
-    /// A later start that makes this member the only one: like [`restore`](Self::restore), with membership
-    /// changes behind the log that count as committed. Nothing else happens until they are durable.
+    /// Like [`restore`](Self::restore), but appends `changes` as committed to make this the only member.
+    /// Nothing else happens until they are durable.
     ///
     /// # Errors
-    /// When the log cannot be taken up; see [`RestoreError`].
+    /// [`RestoreError`] if the log is invalid.
     pub fn restore_alone(
         config: Config,
         snapshot: &walpb::Snapshot,
@@ -242,26 +237,25 @@ impl Consensus {
         Ok(consensus)
     }
 
-    /// The state at the end of the log came from a snapshot that the cluster was restored from.
+    /// Records that the cluster was restored from a saved snapshot at the end of this log.
     pub fn was_restored(&mut self) {
         if let Some(first) = &mut self.first_start {
             first.restored();
         }
     }
 
-    /// Has a member that has taken part in nothing yet exchange no message with a peer before [`Input::PeerRecord`] says
-    /// that the peer knows it as not started. Returns whether that is asked for: not after the first start.
+    /// On a first start, blocks messages with each peer until [`Input::PeerRecord`] confirms that the peer
+    /// lists this member as unstarted. Returns whether the check is needed.
     pub fn await_peers(&mut self) -> bool {
         let first = self.first_start.as_mut();
         first.is_some_and(FirstStart::await_peers)
     }
 
-    /// Has a member that has been part of the cluster and does not go on alone take no entries of a peer, and hold no election, before
-    /// [`Input::History`] says that their logs were compared. Returns whether that is asked for: not while it is new.
+    /// On a restart, blocks appends and elections until [`Input::History`] reports that the logs were
+    /// compared. Returns whether the check is needed; it is not for a new or forced new cluster.
     ///
-    /// Members that were restored from a snapshot while this one was away may have founded a history of their own. Terms
-    /// and indexes of both can be the same, and the raft crate would then append the end of one to the beginning of the
-    /// other.
+    /// Peers restored from a snapshot while this member was down have a different history, possibly with the
+    /// same terms and indexes. Raft would splice the two together.
     pub fn await_histories(&mut self) -> bool {
         let is_old = self.first_start.is_none() && self.node.raft.raft_log.last_index() > 0;
         let is_needed = is_old && self.birth.is_none();
@@ -274,12 +268,12 @@ impl Consensus {
         self.first_start.is_some()
     }
 
-    /// An empty list for proposals, with the room of those that were taken in before.
+    /// Returns an empty list that reuses an earlier allocation.
     pub fn spare_proposals(&mut self) -> Vec<Proposal> {
         self.spare_proposals.take()
     }
 
-    /// Takes an input in. What it leads to appears after [`poll`](Self::poll).
+    /// Handles one input. Its outputs appear after [`poll`](Self::poll).
     pub fn input(&mut self, input: Input) {
         if self.halted {
             return;
@@ -314,7 +308,7 @@ impl Consensus {
         self.settle_timeout();
     }
 
-    /// Does what the inputs made possible.
+    /// Advances Raft and produces the outputs for all inputs so far.
     pub fn poll(&mut self) {
         self.polled = true;
         if self.birth.is_some() || self.halted {
@@ -332,7 +326,7 @@ impl Consensus {
             }
             let progress = self.turn();
             if !progress && self.flow.is_backed_up() {
-                // Only more committed entries would come, and apply has enough of them.
+                // Only committed entries remain, and apply is backlogged.
                 break;
             }
         }
@@ -342,18 +336,17 @@ impl Consensus {
         }
     }
 
-    /// Whether [`poll`](Self::poll) would do something although no input came: only right after a
-    /// start.
+    /// Whether [`poll`](Self::poll) is needed without any input, which is the case only at startup.
     pub fn has_work(&self) -> bool {
         !self.polled
     }
 
-    /// The next thing to be done, in order; `None` when there is no more.
+    /// Returns the next output, if any.
     pub fn take_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
-    /// Where consensus stands.
+    /// The current leadership and log positions.
     pub fn status(&self) -> Status {
         let raft = &self.node.raft;
         let log = &raft.raft_log;
@@ -367,26 +360,25 @@ impl Consensus {
         }
     }
 
-    /// Whether ticks lead to anything: there is somebody to hear from or to be heard by, or something waits that
-    /// a number of ticks ends. A lone voter without learners that leads is none of that: it needs no votes and
-    /// sends no heartbeats.
+    /// Whether ticks have any effect. An idle leader without peers needs none: it has no heartbeats,
+    /// elections or timeouts.
     pub fn needs_ticks(&self) -> bool {
-        let others = self.node.raft.prs().iter().count() > 1;
-        let waits = !self.held.is_empty() || !self.reads.is_empty();
-        others || waits || !self.leadership.alone
+        let has_peers = self.node.raft.prs().iter().count() > 1;
+        let has_pending = !self.held.is_empty() || !self.reads.is_empty();
+        has_peers || has_pending || !self.leadership.alone
     }
 
-    /// Whether this member leads.
+    /// Whether this member is the leader.
     pub fn is_leading(&self) -> bool {
         self.node.raft.state == StateRole::Leader
     }
 
-    /// The last index that is in memory no more.
+    /// The last index that was trimmed from the in-memory log.
     pub fn trimmed(&self) -> LogIndex {
         LogIndex(self.node.store().trimmed())
     }
 
-    /// What was committed before this start: entries up to here are replayed.
+    /// The commit index at startup, up to which entries are replayed.
     pub fn replay_end(&self) -> LogIndex {
         self.replay_end
     }
@@ -396,12 +388,12 @@ impl Consensus {
         convert::conf_state_out(&self.node.raft.prs().conf().to_conf_state())
     }
 
-    /// How far each member is, by ascending id; empty unless this member leads.
+    /// Replication progress by ascending member ID; empty unless this member is the leader.
     pub fn progress(&self) -> Vec<PeerProgress> {
         if !self.is_leading() {
             return Vec::new();
         }
-        let this = self.config.member;
+        let local_id = self.config.member;
         let tracker = self.node.raft.prs();
         let learners = tracker.conf().to_conf_state().learners;
         let mut peers: Vec<_> = tracker
@@ -410,7 +402,7 @@ impl Consensus {
                 member: MemberId(*id),
                 is_learner: learners.contains(id),
                 matched: LogIndex(progress.matched),
-                is_active: MemberId(*id) == this || progress.recent_active,
+                is_active: MemberId(*id) == local_id || progress.recent_active,
             })
             .collect();
         peers.sort_unstable_by_key(|peer| peer.member);
@@ -423,16 +415,16 @@ impl Consensus {
         Some(convert::entry_out(entry.clone()))
     }
 
-    /// Panics with the rule that broke. For tests and the simulator; reads the whole log in memory.
+    /// Panics if an invariant is violated. Scans the in-memory log; for tests and the simulator.
     pub fn check_invariants(&self) {
         self.check_positions();
         self.check_trimmed();
         self.check_timeout();
-        assert!(self.gates.ascend(), "tickets ascend");
-        assert!(self.reads.is_consistent(), "a round serves reads that wait");
+        assert!(self.gates.ascend(), "WAL tickets are out of order");
+        assert!(self.reads.is_consistent(), "read round covers more reads than are pending");
         assert!(
             self.node.store().is_ordered(),
-            "entries are consecutive and terms never fall"
+            "log has a gap or a decreasing term"
         );
     }
 
@@ -440,30 +432,30 @@ impl Consensus {
         let log = &self.node.raft.raft_log;
         assert!(
             log.applied <= self.handed_out.0,
-            "applied what was handed out"
+            "applied an entry that was not delivered"
         );
         assert!(
             self.handed_out.0 <= log.committed,
-            "handed out what is committed"
+            "delivered an uncommitted entry to apply"
         );
         assert!(
             self.handed_out.0 <= log.persisted,
-            "handed out what the local disk has"
+            "delivered an unpersisted entry to apply"
         );
         assert!(
             log.committed <= log.last_index(),
-            "committed what is in the log"
+            "commit index is beyond the log"
         );
         assert!(
             log.persisted <= log.last_index(),
-            "persisted what is in the log"
+            "persisted index is beyond the log"
         );
     }
 
     fn check_timeout(&self) {
         let drawn = self.drawn_timeout();
         let timeout = self.node.raft.randomized_election_timeout();
-        assert_eq!(timeout, drawn, "the election time-out comes from the seed");
+        assert_eq!(timeout, drawn, "the election timeout must come from the seed");
     }
 
     fn check_trimmed(&self) {
@@ -471,16 +463,16 @@ impl Consensus {
         let applied = self.node.raft.raft_log.applied;
         assert!(
             self.node.store().is_counted(),
-            "bytes of applied entries are counted"
+            "wrong byte count for applied entries"
         );
         assert!(
             trimmed <= applied || trimmed == self.configured.0,
-            "trimmed what is applied or in a snapshot"
+            "trimmed an entry that is neither applied nor in a snapshot"
         );
     }
 }
 
-// Questions to the crate.
+// Queries on the Raft state.
 impl Consensus {
     fn current_leadership(&self) -> Leadership {
         let raft = &self.node.raft;
@@ -499,20 +491,17 @@ impl Consensus {
         }
     }
 
-    /// Whether this member is the only voter.
     fn is_alone(&self) -> bool {
         self.node.raft.promotable() && self.node.raft.prs().is_singleton()
     }
 
-    /// Whether these two are enough to decide.
     fn is_quorum(&self, members: [u64; 2]) -> bool {
         let members = members.into_iter().collect();
         self.node.raft.prs().has_quorum(&members)
     }
 
-    /// A lone voter wins in the same call, and the crate then insists that its whole log is
-    /// durable. Whoever campaigns looks through the entries that are not applied yet, and those that
-    /// a snapshot on its way to apply holds are gone.
+    /// A single voter wins immediately, and raft-rs then requires its whole log to be durable. Campaigning
+    /// also scans the unapplied entries, which are missing while a snapshot waits to be installed.
     fn may_campaign(&self) -> bool {
         let log = &self.node.raft.raft_log;
         if log.applied < self.node.store().trimmed() {
@@ -530,15 +519,15 @@ impl Consensus {
         !self.is_alone() || self.is_leading() || log.persisted == log.last_index()
     }
 
-    /// Whether the crate would take a proposal: it drops them without a leader and while leadership
-    /// is handed over. For the first start see the module `first_start`.
+    /// raft-rs drops proposals when there is no leader or during a leadership transfer. See also
+    /// `first_start`.
     fn may_propose(&self) -> bool {
         let raft = &self.node.raft;
         let may_begin = self.birth.is_none() && self.first_start.is_none();
         may_begin && raft.leader_id != raft::INVALID_ID && raft.lead_transferee.is_none()
     }
 
-    /// Whether the crate would take a read index: a leader must have committed in its term.
+    /// A read index needs a leader that has committed an entry in its term.
     fn may_read(&self) -> bool {
         let raft = &self.node.raft;
         match raft.state {
@@ -548,7 +537,7 @@ impl Consensus {
         }
     }
 
-    /// Only an entry that is durable shows after the next start that this one was not the first.
+    /// Only a durable entry proves after a restart that the first start is over.
     fn settle_first_start(&mut self) {
         let log = &self.node.raft.raft_log;
         if self.first_start.is_some() && log.term(log.persisted).is_ok_and(FirstStart::is_over) {
@@ -556,8 +545,7 @@ impl Consensus {
         }
     }
 
-    /// The crate draws a new time-out at random whenever it resets; this one is drawn from the
-    /// seed.
+    /// Overrides the random timeout that raft-rs picks on every reset, for determinism.
     fn settle_timeout(&mut self) {
         let timeout = self.drawn_timeout();
         self.node.raft.set_randomized_election_timeout(timeout);
@@ -578,7 +566,7 @@ fn send(message: raftpb::Message) -> Output {
     Output::Send(Box::new(message))
 }
 
-/// A time-out from `ticks` up to twice as many, excluded: a pure function, equal on every run.
+/// A deterministic pseudo-random timeout in `ticks..2 * ticks`.
 fn election_timeout(seed: u64, member: MemberId, term: Term, ticks: usize) -> usize {
     // The finalizer of SplitMix64, once per word.
     let mut hash = seed;

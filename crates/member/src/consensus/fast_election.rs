@@ -1,24 +1,20 @@
 //! Early pre-votes after a leader has died.
 //!
-//! A leader that ends, by whatever signal, closes its connections, and every peer sees that within
-//! a round trip. Waiting for the election time-out would waste a second. But if all members asked
-//! for votes at once, none would win, so they take turns: the voters that are left, in the order of
-//! their ids and beginning at a place that the term decides, have two ticks each. A member whose log
-//! is behind loses its turn and the next one wins.
+//! When a leader's process exits, its peers see the connections close within a round trip, a second before
+//! the election timeout. To avoid a split vote they campaign one at a time: each remaining voter gets a slot
+//! of two ticks, in ID order rotated by the term. If one member's log is behind, the next one wins.
 //!
-//! Only pre-votes are sent early. A leader that lives on, and has merely lost a connection, is not
-//! disturbed: the others still hear of it and do not answer.
+//! Only pre-votes are sent early, so a live leader that merely lost one connection is not disrupted.
 
 use kvorum_proto::ids::{MemberId, Term};
 
-/// How many ticks a member has before it is the turn of the next: the second one repeats a question
-/// that came before the other members knew.
+/// The second tick repeats the request for peers that had not yet noticed the leader's exit.
 const TURN_TICKS: u64 = 2;
 
-/// How often everybody gets a turn; then election time-outs decide.
+/// Slots per member before falling back to election timeouts.
 const ROUNDS: u64 = 3;
 
-/// One member's turns.
+/// One member's campaign schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FastElection {
     /// The term whose leader is gone.
@@ -29,33 +25,31 @@ pub(super) struct FastElection {
 }
 
 impl FastElection {
-    /// The turns of `member` among `voters` (ascending) from tick `now` on; none for who has no
-    /// vote.
+    /// `voters` must be sorted. Returns `None` if `member` is not a remaining voter.
     pub(super) fn new(
         now: u64,
         term: Term,
         member: MemberId,
-        gone: MemberId,
+        old_leader: MemberId,
         voters: &[u64],
     ) -> Option<Self> {
-        let left: Vec<u64> = voters.iter().copied().filter(|id| *id != gone.0).collect();
-        let place = left.iter().position(|id| *id == member.0)? as u64;
-        let voters = left.len() as u64;
+        let remaining: Vec<u64> = voters.iter().copied().filter(|id| *id != old_leader.0).collect();
+        let position = remaining.iter().position(|id| *id == member.0)? as u64;
+        let voters = remaining.len() as u64;
         Some(FastElection {
             term,
             began: now,
-            rank: (place + term.0) % voters,
+            rank: (position + term.0) % voters,
             voters,
         })
     }
 
-    /// Whether it is this member's turn at tick `now`.
     pub(super) fn is_turn(&self, now: u64) -> bool {
-        let turn = (now - self.began) / TURN_TICKS;
-        !self.is_over(now) && turn % self.voters == self.rank
+        let slot = (now - self.began) / TURN_TICKS;
+        !self.is_over(now) && slot % self.voters == self.rank
     }
 
-    /// Whether everybody has had all turns.
+    /// Whether all slots have passed.
     pub(super) fn is_over(&self, now: u64) -> bool {
         (now - self.began) / TURN_TICKS >= ROUNDS * self.voters
     }
@@ -68,14 +62,14 @@ mod tests {
     #[test]
     fn one_member_at_a_time_has_a_turn_and_each_has_three() {
         let voters = [1, 2, 3, 4, 5];
-        let turns = |member| FastElection::new(7, Term(4), MemberId(member), MemberId(3), &voters);
-        assert_eq!(turns(3), None, "who is gone");
-        assert_eq!(turns(9), None, "who has no vote");
-        let all: Vec<FastElection> = [1, 2, 4, 5].into_iter().filter_map(turns).collect();
+        let schedule = |member| FastElection::new(7, Term(4), MemberId(member), MemberId(3), &voters);
+        assert_eq!(schedule(3), None, "the old leader has no slot");
+        assert_eq!(schedule(9), None, "a non-voter has no slot");
+        let all: Vec<FastElection> = [1, 2, 4, 5].into_iter().filter_map(schedule).collect();
         for now in 7..7 + 24 {
-            let asking = all.iter().filter(|turn| turn.is_turn(now)).count();
-            assert_eq!(asking, 1, "tick {now}");
+            let campaigning = all.iter().filter(|election| election.is_turn(now)).count();
+            assert_eq!(campaigning, 1, "tick {now}");
         }
-        assert!(all.iter().all(|turn| turn.is_over(31) && !turn.is_turn(31)));
+        assert!(all.iter().all(|election| election.is_over(31) && !election.is_turn(31)));
     }
 }

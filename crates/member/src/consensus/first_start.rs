@@ -1,20 +1,18 @@
-//! A member whose log holds nothing but the entries that found the cluster.
+//! Precautions for a member whose log holds only the founding entries.
 //!
-//! All members of a new cluster write the same founding entries, of term 1, and no leader is ever elected in that term. So
-//! a log that ends in term 1 shows that its member has taken part in nothing. Either that is true, or the member has lost
-//! its disk, or got another one in its place: founded anew or restored from a snapshot. The log cannot tell these apart,
-//! and each of them can lose acknowledged writes or serve wrong data. Hence two rules until an entry of a later term is
-//! there:
+//! All members of a new cluster write the same founding entries at term 1, a term in which no leader is
+//! elected. A log that ends in term 1 belongs either to a new member, or to one that lost its data and was
+//! bootstrapped or restored again. The log cannot tell which, and the second case can lose acknowledged
+//! writes or serve wrong data. Two rules therefore apply until an entry of a later term is durable:
 //!
-//! 1. *No vote and no acknowledgement for a peer whose list of members was not read.* If the list has this member as
-//!    started, the disk is not the one that it had: it may have promised what it now forgets, and together with a member
-//!    that lags behind it could elect a leader without acknowledged writes. It stops. A member that has not started
-//!    proposes nothing, so that the list cannot name it for what it does now. No election begins while a peer that is
-//!    there may still answer.
-//! 2. *A leader that is past the founding is asked for its log from the beginning.* The state behind the founding entries
-//!    is empty in a new cluster and that of a snapshot in a restored one, and entries applied to the wrong one of them make
-//!    wrong data. A leader that still has the first entry belongs to a new cluster, so a restored member stops. Any other
-//!    leader sends its state, which takes the place of this member's.
+//! 1. *Do not vote for or acknowledge a peer before reading its member list.* If the list shows this member
+//!    as started, it has lost data and could help elect a leader that lacks acknowledged writes, so it stops.
+//!    Meanwhile it proposes nothing, so this run cannot be what marks it as started. It does not campaign
+//!    until every reachable peer has responded.
+//! 2. *If the leader has committed past the founding entries, request its log from the start.* The state
+//!    after those entries is empty in a new cluster but not in a restored one, and applying entries to the
+//!    wrong state corrupts data. A leader that still has entry 1 belongs to a new cluster, so a restored
+//!    member stops. Any other leader sends a snapshot, which replaces the local state.
 
 use std::collections::BTreeMap;
 
@@ -25,34 +23,30 @@ use super::{PeerRecord, WrongDisk};
 /// The term of the founding entries.
 pub(crate) const FOUNDING_TERM: u64 = 1;
 
-/// What is known before the first entry of a later term.
+/// Enforces the two rules until an entry of a later term is durable.
 #[derive(Debug)]
 pub(super) struct FirstStart {
-    /// The last founding entry.
     founded: u64,
-    /// Whether the state behind it came from a snapshot.
+    /// Whether the initial state was restored from a snapshot.
     is_restored: bool,
-    /// The term and the leader whose entries fit the state behind it.
+    /// The term and ID of the leader whose log is known to match the initial state.
     confirmed: Option<(u64, u64)>,
-    /// What the lists of members of the peers say; `None` when nobody asks for them.
+    /// How each peer lists this member; `None` if the check is disabled.
     records: Option<BTreeMap<u64, PeerRecord>>,
 }
 
 /// What to do with a message.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// Hand it to the raft crate.
     Take,
-    /// Drop it.
     Drop,
-    /// Ask the leader for its log from the beginning.
     Restart,
-    /// Stop: this is the wrong disk.
+    /// The local data does not belong to this cluster.
     Stop(WrongDisk),
 }
 
 impl FirstStart {
-    /// For a log that ends there; `None` when its member has been part of the cluster before, or joins it.
+    /// Returns `None` if the member is joining or has participated before.
     pub(super) fn of(last_index: u64, last_term: u64) -> Option<Self> {
         (last_index > 0 && last_term <= FOUNDING_TERM).then_some(Self {
             founded: last_index,
@@ -62,7 +56,6 @@ impl FirstStart {
         })
     }
 
-    /// Whether this is over, with a log that ends in this term.
     pub(super) fn is_over(last_term: u64) -> bool {
         last_term > FOUNDING_TERM
     }
@@ -71,21 +64,20 @@ impl FirstStart {
         self.is_restored = true;
     }
 
-    /// From now on nothing is exchanged with a peer until [`peer_read`](Self::peer_read) tells what it knows. Returns whether
-    /// there are peers: each member has one founding entry.
+    /// Blocks each peer until [`Self::peer_read`] is called for it. Returns whether there are peers; each
+    /// member has one founding entry.
     pub(super) fn await_peers(&mut self) -> bool {
         self.records = Some(BTreeMap::new());
         self.founded > 1
     }
 
-    /// What the list of a peer says of this member.
     pub(super) fn peer_read(&mut self, peer: u64, record: PeerRecord) {
         if let Some(records) = &mut self.records {
             records.insert(peer, record);
         }
     }
 
-    /// Whether an election may be held: each of the peers has told what it knows, or is not there.
+    /// Whether every peer has responded or is unreachable.
     pub(super) fn may_campaign(&self, mut peers: impl Iterator<Item = u64>) -> bool {
         let records = self.records.as_ref();
         records.is_none_or(|records| peers.all(|peer| records.contains_key(&peer)))
@@ -96,7 +88,7 @@ impl FirstStart {
         records.is_none_or(|records| records.get(&peer) == Some(&PeerRecord::NotStarted))
     }
 
-    /// Judges a message, received in this term.
+    /// `term` is the local term.
     pub(super) fn judge(&mut self, message: &eraftpb::Message, term: u64) -> Verdict {
         if !self.is_read(message.from) {
             return Verdict::Drop;
@@ -109,7 +101,7 @@ impl FirstStart {
         if message.index == 0 && self.is_restored {
             return Verdict::Stop(WrongDisk::Restored);
         }
-        // A leader that knows of nothing committed behind the founding entries begins where this member does.
+        // A leader that has committed only the founding entries starts from the same state.
         if message.index == 0 || message.commit <= self.founded {
             self.confirmed = Some(source);
             return Verdict::Take;
@@ -117,8 +109,8 @@ impl FirstStart {
         Verdict::Restart
     }
 
-    /// Whether a snapshot may take the place of this member's state. One that is no newer than the founding would be
-    /// ignored as known, and leave a state that may be another one; the leader sends a newer one next.
+    /// Raft would ignore a snapshot within the founding entries and keep a possibly different state.
+    /// Rejecting it makes the leader send a newer one.
     pub(super) fn may_install(&self, from: u64, index: u64) -> bool {
         self.is_read(from) && index > self.founded
     }

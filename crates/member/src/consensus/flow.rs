@@ -1,8 +1,7 @@
-//! Committed entries on their way to apply.
+//! Flow control between commit and apply.
 //!
-//! They go in batches of bounded size and only as long as there is credit: what apply has not
-//! confirmed counts against it. So a slow apply cannot pile up work, and nothing ever waits for its
-//! queue.
+//! Committed entries are delivered in bounded batches, and unapplied bytes count against a credit. This
+//! bounds apply's queue without blocking.
 
 use std::collections::VecDeque;
 
@@ -11,13 +10,12 @@ use kvorum_proto::raftpb;
 
 use super::APPLY_CREDIT_BYTES;
 
-/// How large a batch grows before it is closed, in bytes.
+/// A batch is closed once it reaches this size.
 const BATCH_BYTES_MAX: u64 = 1024 * 1024;
 
-/// How large a batch may be, in entries.
 const BATCH_ENTRIES_MAX: usize = 4096;
 
-/// What an entry counts beside its data, in bytes.
+/// Added to the size of each entry's data.
 const ENTRY_OVERHEAD_BYTES: u64 = 64;
 
 const _: () = assert!(
@@ -29,10 +27,10 @@ const _: () = assert!(
 #[derive(Debug, Default)]
 pub(super) struct Flow {
     waiting: VecDeque<raftpb::Entry>,
-    /// The last index and the bytes of each batch that apply has and did not confirm; ascending.
+    /// Last index and size of each batch that was delivered but not yet applied, in order.
     unconfirmed: VecDeque<(LogIndex, u64)>,
     unconfirmed_bytes: u64,
-    /// How many of them there may be.
+    /// The limit for `unconfirmed_bytes`.
     credit_bytes: u64,
     /// A batch ends here, so that replay and new entries never share one.
     boundary: LogIndex,
@@ -73,12 +71,12 @@ impl Flow {
         Some(batch)
     }
 
-    /// A snapshot holds what waits here.
+    /// Drops the queued entries, which a snapshot has superseded.
     pub(super) fn clear(&mut self) {
         self.waiting.clear();
     }
 
-    /// Apply has confirmed everything up to `index`.
+    /// Releases the credit of all batches up to `index`.
     pub(super) fn confirm(&mut self, index: LogIndex) {
         while let Some(&(last, bytes)) = self.unconfirmed.front() {
             if last > index {
@@ -115,11 +113,11 @@ mod tests {
     fn nothing_flows_without_credit() {
         let mut flow = Flow::new(LogIndex(0), APPLY_CREDIT_BYTES);
         flow.push(entries(1, 40, 1024 * 1024));
-        let mut given = 0;
+        let mut delivered = 0;
         while let Some(index) = last(flow.next_batch()) {
-            given = index;
+            delivered = index;
         }
-        assert_eq!(given, 32);
+        assert_eq!(delivered, 32);
         assert!(flow.is_backed_up());
         flow.confirm(LogIndex(1));
         assert_eq!(last(flow.next_batch()), Some(33));

@@ -1,7 +1,7 @@
-//! What waits for the disk.
+//! Tracks WAL appends that are not durable yet.
 //!
-//! Each append that must be durable opens a gate. Behind it wait the crate's own bookkeeping (the
-//! number of the batch that is then persisted) and the messages that promise durability to peers.
+//! Each one holds back the number of the `Ready` to report as persisted, and the messages that acknowledge it
+//! to peers.
 
 use std::collections::VecDeque;
 
@@ -18,75 +18,70 @@ pub(super) struct Gates {
 #[derive(Debug)]
 struct Gate {
     ticket: Ticket,
-    /// The number of the crate's batch, or of the last one after it that needed no disk of its own.
+    /// The number of this append's `Ready`, or of the last later one that needed no sync.
     batch: u64,
     messages: Vec<raftpb::Message>,
 }
 
 impl Gates {
-    /// The next ticket.
     pub(super) fn next_ticket(&mut self) -> Ticket {
         self.last = Ticket(self.last.0 + 1);
         self.last
     }
 
-    /// The ticket given last.
     pub(super) fn last_ticket(&self) -> Ticket {
         self.last
     }
 
-    /// From now on `batch` waits for `ticket`.
-    pub(super) fn open(&mut self, ticket: Ticket, batch: u64) {
+    pub(super) fn open(&mut self, ticket: Ticket, ready_number: u64) {
         assert!(
-            self.open.back().is_none_or(|gate| gate.ticket < ticket),
-            "tickets ascend"
+            self.open.back().is_none_or(|append| append.ticket < ticket),
+            "WAL tickets are out of order"
         );
         self.open.push_back(Gate {
             ticket,
-            batch,
+            batch: ready_number,
             messages: Vec::new(),
         });
     }
 
-    /// Lets a batch that needs no disk of its own wait for the youngest gate. Without any gate it
-    /// is persisted already, and the messages come back.
+    /// Makes a `Ready` and its messages wait for the newest pending append. Returns the messages if none is
+    /// pending.
     pub(super) fn follow(
         &mut self,
-        batch: u64,
+        ready_number: u64,
         messages: Vec<raftpb::Message>,
     ) -> Option<Vec<raftpb::Message>> {
-        let Some(gate) = self.open.back_mut() else {
+        let Some(append) = self.open.back_mut() else {
             return Some(messages);
         };
-        gate.batch = batch;
-        gate.messages.extend(messages);
+        append.batch = ready_number;
+        append.messages.extend(messages);
         None
     }
 
-    /// Closes the gates up to `ticket`: the batch that is now persisted and the messages that may
-    /// leave.
+    /// Removes the appends up to `ticket`. Returns the last persisted `Ready` and the messages to send.
     pub(super) fn close(&mut self, ticket: Ticket) -> Option<(u64, Vec<raftpb::Message>)> {
-        let mut closed: Option<(u64, Vec<raftpb::Message>)> = None;
-        while self.open.front().is_some_and(|gate| gate.ticket <= ticket) {
-            let gate = self.open.pop_front()?;
-            let (batch, messages) = closed.get_or_insert_default();
-            *batch = gate.batch;
-            messages.extend(gate.messages);
+        let mut persisted: Option<(u64, Vec<raftpb::Message>)> = None;
+        while self.open.front().is_some_and(|append| append.ticket <= ticket) {
+            let append = self.open.pop_front()?;
+            let (ready_number, messages) = persisted.get_or_insert_default();
+            *ready_number = append.batch;
+            messages.extend(append.messages);
         }
-        closed
+        persisted
     }
 
-    /// Whether nothing waits for the disk.
     pub(super) fn is_empty(&self) -> bool {
         self.open.is_empty()
     }
 
-    /// Whether the tickets ascend and none is younger than the last one given.
+    /// Whether tickets increase and none exceeds the last one issued.
     pub(super) fn ascend(&self) -> bool {
-        let tickets = || self.open.iter().map(|gate| gate.ticket);
+        let tickets = || self.open.iter().map(|append| append.ticket);
         tickets()
             .zip(tickets().skip(1))
-            .all(|(older, younger)| older < younger)
-            && self.open.back().is_none_or(|gate| gate.ticket <= self.last)
+            .all(|(older, newer)| older < newer)
+            && self.open.back().is_none_or(|append| append.ticket <= self.last)
     }
 }

@@ -1,21 +1,20 @@
-//! The raft log in memory: what the raft crate reads back.
+//! The in-memory Raft log.
 //!
-//! It holds the entries after `trimmed`, the last index that was dropped. The write-ahead log is
-//! the durable copy; this one exists so that followers can be served and committed entries handed
-//! out. An entry shares its bytes with the proposal that made it.
+//! Holds the entries after `trimmed_index` for replication and apply; the WAL is the durable copy. Entries
+//! share their data with the original proposal.
 //!
-//! Invariants: entries are consecutive and start right after `trimmed`; terms never fall; `applied_bytes` is what the
-//! applied ones among them have.
+//! Invariants: entries are consecutive from `trimmed_index + 1`; terms never decrease; `applied_bytes` is the
+//! total size of the applied ones.
 
 use std::collections::VecDeque;
 
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use raft::{GetEntriesContext, RaftState, StorageError};
 
-/// What an entry costs beside its bytes, as the crate counts message sizes.
+/// Per-entry overhead in raft-rs's message size accounting.
 const ENTRY_OVERHEAD_BYTES: u64 = 24;
 
-/// Room for so many entries is never given back.
+/// The queue never shrinks below this many entries.
 const ENTRIES_KEPT_ROOM: usize = 4096;
 
 /// The raft crate's view of the log.
@@ -24,13 +23,13 @@ pub(super) struct MemoryLog {
     trimmed_index: u64,
     trimmed_term: u64,
     entries: VecDeque<Entry>,
-    /// Only read by the crate when it starts.
+    /// Read by raft-rs only at startup.
     initial: HardState,
     /// The last applied entry.
     applied: u64,
-    /// What the applied entries held here have together, by [`entry_bytes`].
+    /// Total [`entry_bytes`] of the applied entries still in memory.
     applied_bytes: u64,
-    /// The configuration as of that entry.
+    /// The configuration as of `applied`.
     conf_state: ConfState,
 }
 
@@ -53,7 +52,6 @@ impl MemoryLog {
         }
     }
 
-    /// Everything up to this index is applied.
     pub(super) fn applied(&mut self, index: u64) {
         let first = self.place_behind(self.applied);
         let end = self.place_behind(index).max(first);
@@ -62,7 +60,6 @@ impl MemoryLog {
         self.applied = index;
     }
 
-    /// Whether this member is all there is: nobody to be served.
     pub(super) fn is_for_itself(&self) -> bool {
         let state = &self.conf_state;
         let others = [
@@ -73,12 +70,10 @@ impl MemoryLog {
         state.voters.len() == 1 && others.iter().all(|members| members.is_empty())
     }
 
-    /// A configuration change was applied.
     pub(super) fn configured(&mut self, state: ConfState) {
         self.conf_state = state;
     }
 
-    /// A snapshot takes the place of all entries.
     pub(super) fn restore(&mut self, snapshot: &SnapshotMetadata) {
         self.entries.clear();
         self.applied_bytes = 0;
@@ -87,16 +82,15 @@ impl MemoryLog {
         self.conf_state = snapshot.get_conf_state().clone();
     }
 
-    /// Takes new entries; those with an index already present replace the tail.
+    /// Appends entries, replacing any overlapping tail.
     ///
     /// # Panics
-    /// When an entry would leave a gap or replace a trimmed one: the raft crate never asks for
-    /// that.
+    /// If the entries leave a gap or overlap the trimmed prefix.
     pub(super) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         assert!(
             first.index > self.trimmed_index && first.index <= self.last() + 1,
-            "entries follow the log: index {} after {}..={}",
+            "non-contiguous append: index {} after {}..={}",
             first.index,
             self.trimmed_index,
             self.last()
@@ -106,7 +100,7 @@ impl MemoryLog {
         self.entries.extend(entries.iter().cloned());
     }
 
-    /// Forgets the entries up to `index`, which stays known by its term.
+    /// Drops the entries up to `index`, remembering only its term.
     pub(super) fn trim(&mut self, index: u64) {
         if index <= self.trimmed_index || index > self.last() {
             return;
@@ -118,14 +112,14 @@ impl MemoryLog {
         self.trimmed_term = self.entries[count - 1].term;
         self.trimmed_index = index;
         self.entries.drain(..count);
-        // The room of a backlog goes back; that of the usual ups and downs stays.
+        // Release capacity after a backlog, but not on normal fluctuations.
         let kept = self.entries.len().max(ENTRIES_KEPT_ROOM);
         if self.entries.capacity() > kept.saturating_mul(4) {
             self.entries.shrink_to(kept.saturating_mul(2));
         }
     }
 
-    /// Forgets the oldest applied entries until the others have no more than so many bytes.
+    /// Drops the oldest applied entries until the remaining ones fit in `bytes_max`.
     pub(super) fn trim_to_bytes(&mut self, bytes_max: u64) {
         let mut over = self.applied_bytes.saturating_sub(bytes_max);
         let mut count = 0;
@@ -139,35 +133,32 @@ impl MemoryLog {
         self.trim(self.trimmed_index + count);
     }
 
-    /// The last index dropped; 0 when none was.
+    /// The last dropped index, or 0.
     pub(super) fn trimmed(&self) -> u64 {
         self.trimmed_index
     }
 
-    /// The last index held, or the last one dropped when none is.
+    /// The last index, or the trimmed index if the log is empty.
     pub(super) fn last(&self) -> u64 {
         self.trimmed_index + self.entries.len() as u64
     }
 
-    /// The entry at this index; none when it was dropped or never came.
     pub(super) fn entry(&self, index: u64) -> Option<&Entry> {
-        let place = index.checked_sub(self.trimmed_index + 1)?;
-        self.entries.get(usize::try_from(place).ok()?)
+        let position = index.checked_sub(self.trimmed_index + 1)?;
+        self.entries.get(usize::try_from(position).ok()?)
     }
 
-    /// How many of the entries stand up to this index.
     fn place_behind(&self, index: u64) -> usize {
         let count = index.saturating_sub(self.trimmed_index);
         usize::try_from(count).map_or(self.entries.len(), |count| count.min(self.entries.len()))
     }
 
-    /// Whether the bytes of applied entries are counted rightly.
     pub(super) fn is_counted(&self) -> bool {
         let applied = self.entries.range(..self.place_behind(self.applied));
         self.applied_bytes == applied.map(entry_bytes).sum::<u64>()
     }
 
-    /// Whether the entries are consecutive and their terms never fall.
+    /// Whether entries are consecutive and their terms never decrease.
     pub(super) fn is_ordered(&self) -> bool {
         let mut previous = (self.trimmed_index, self.trimmed_term);
         self.entries.iter().all(|entry| {
@@ -221,9 +212,9 @@ impl raft::Storage for MemoryLog {
         if index < self.trimmed_index {
             return Err(StorageError::Compacted.into());
         }
-        let place = (index - self.trimmed_index - 1) as usize;
+        let position = (index - self.trimmed_index - 1) as usize;
         self.entries
-            .get(place)
+            .get(position)
             .map(|entry| entry.term)
             .ok_or(StorageError::Unavailable.into())
     }
@@ -236,7 +227,7 @@ impl raft::Storage for MemoryLog {
         Ok(self.last())
     }
 
-    /// Where a snapshot of what is applied stands. The state itself is added by who has it.
+    /// Returns only metadata; the core attaches the state.
     fn snapshot(&self, request_index: u64, _: u64) -> raft::Result<Snapshot> {
         let term = self.term(self.applied).unwrap_or(0);
         if self.applied < request_index || term == 0 {
@@ -306,7 +297,7 @@ mod tests {
         assert_eq!(log.term(1), Err(StorageError::Compacted.into()));
         assert_eq!(read(&log, 2, 3, 1000), Err(StorageError::Compacted.into()));
         log.trim(9);
-        assert_eq!(log.trimmed(), 2, "what is not there cannot be trimmed");
+        assert_eq!(log.trimmed(), 2, "trimming past the end is ignored");
     }
 
     #[test]

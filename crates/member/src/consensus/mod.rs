@@ -1,45 +1,43 @@
-//! Consensus: which entries are in the log, in which order, and what is committed.
+//! Raft consensus: orders and commits log entries.
 //!
-//! [`Consensus`] drives the `raft` crate, which nothing outside this folder sees. It is a machine
-//! like the others of a member: inputs in, outputs out, no clock, no thread, no chance. Time comes
-//! as ticks; the crate draws election timeouts at random, so they are set again after each call to
-//! a function of seed, member and term.
+//! [`Consensus`] wraps raft-rs, which is not visible outside this module. Like the other state machines it
+//! has no clock, threads or randomness. Time arrives as ticks, and the random election timeouts of raft-rs
+//! are overridden with a function of seed, member and term.
 //!
-//! # The order of things
+//! # Ordering
 //!
-//! New entries leave as [`Output::Append`] under a [`Ticket`]; tickets ascend. When the log says
-//! [`Input::Persisted`] the crate counts this member's copy, and messages that promise durability
-//! (votes, acknowledgements) leave. Committed entries leave as [`Output::Commit`], and only those
-//! the local disk has. Apply answers with [`Input::Applied`], a watermark.
+//! New entries are emitted as [`Output::Append`] with increasing [`Ticket`]s. On [`Input::Persisted`] the
+//! local copy counts towards the quorum, and votes and acknowledgements are sent. Entries that are both
+//! committed and locally durable are emitted as [`Output::Commit`]. Apply reports its progress with
+//! [`Input::Applied`].
 //!
 //! ```text
 //! Propose ─► Append(ticket) ─► Persisted(ticket) ─► Commit(entries) ─► Applied(index)
-//! Read    ─► one ReadIndex round for all that wait ─► ReadReady(tokens, index)
+//! Read    ─► one ReadIndex round for all pending reads ─► ReadReady(tokens, index)
 //! Snapshot ─► AppendSnapshot(ticket) ─► Persisted(ticket) ─► Install(index) ─► Applied(index)
 //! ```
 //!
-//! A leader's messages leave at once, side by side with its own disk. A follower's wait for the disk
-//! when they promise something; forwarded requests, answers to heartbeats and pre-votes do not.
+//! A leader sends its messages in parallel with its own disk write. A follower waits for the disk, except for
+//! forwarded requests, heartbeat responses and pre-votes.
 //!
-//! # What is held here and what is refused
+//! # Queued requests
 //!
-//! The crate drops a proposal when there is no leader or while leadership is handed over, and a
-//! read index before the leader's first commit of its term, without a word. Both are held here
-//! instead, up to named bounds and not longer than a request may take; then they are refused. What a
-//! leader proposes on its own ([`Input::Intend`]) counts in its term only.
+//! raft-rs silently drops proposals when there is no leader or during a leadership transfer, and read index
+//! requests before the leader's first commit in its term. We queue both instead, and reject them when the
+//! queue is full or the request times out. The leader's own proposals ([`Input::Intend`]) are valid only in
+//! its current term.
 //!
-//! # When a leader goes
+//! # Leader failure
 //!
-//! Its closed connections ([`Input::Closed`]) make the others forget it and ask for pre-votes in
-//! turn (the module `fast_election`), so a new one is there before a time-out has passed. A leader without a
-//! quorum steps down by itself.
+//! When the leader's connections close ([`Input::Closed`]), the others start pre-votes one at a time without
+//! waiting for the election timeout; see `fast_election`. A leader that loses its quorum steps down.
 //!
 //! # Invariants
 //!
-//! * applied ≤ handed out ≤ committed ≤ last index; what was handed out is on the local disk
+//! * applied ≤ delivered ≤ committed ≤ last index; delivered entries are locally durable
 //! * persisted ≤ last index; trimmed ≤ applied
-//! * tickets ascend by one; a message that waits for a ticket leaves after it
-//! * a read context is never used twice, not even over restarts (the boot nonce is in it)
+//! * tickets increase by one; a message that depends on a ticket is sent only once that is durable
+//! * a read context is never reused, even across restarts (it contains the boot nonce)
 
 mod bootstrap;
 mod convert;
@@ -64,55 +62,53 @@ pub use convert::ConvertError;
 pub use driver::Consensus;
 pub(crate) use first_start::FOUNDING_TERM;
 
-/// The largest distance between committed and applied entries at which proposals are taken. What the
-/// local disk does not have yet does not count: it is not apply that is late.
-/// Source: etcd 3.7.1 `server/etcdserver/v3_server.go`, `maxGapBetweenApplyAndCommitIndex`; its commit
-/// index there is that of what was handed to apply (`server.go`, `updateCommittedIndex`).
+/// Proposals are rejected while more than this many committed, locally durable entries wait for apply.
+/// Source: etcd 3.7.1 `server/etcdserver/v3_server.go`, `maxGapBetweenApplyAndCommitIndex`, which also counts
+/// only entries passed to apply (`server.go`, `updateCommittedIndex`).
 pub const PENDING_APPLY_ENTRIES_MAX: u64 = 5_000;
 
-/// The same for proposals that a follower has passed on, who took them by its own measure. Beyond
-/// that they are dropped without an answer; etcd takes them without a bound.
+/// The same limit for proposals forwarded by a follower, which has already applied its own. Excess proposals
+/// are dropped silently; etcd has no limit here.
 pub const FORWARDED_PENDING_APPLY_ENTRIES_MAX: u64 = 50_000;
 
-/// The largest raft message in bytes of entries, unless the configuration says otherwise.
+/// The default limit on the entry bytes in one Raft message.
 /// Source: etcd 3.7.1 `server/etcdserver/raft.go`, `maxSizePerMsg`.
 pub const MESSAGE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// How many append messages may be under way to one follower.
+/// Maximum number of in-flight append messages per follower.
 /// Source: etcd 3.7.1 `server/etcdserver/raft.go`, `maxInflightMsgs`.
 pub const MESSAGES_IN_FLIGHT_MAX: usize = 512;
 
-/// How many bytes of proposals may lie in the log uncommitted; beyond that they are refused.
+/// Proposals are rejected beyond this many uncommitted bytes.
 pub const UNCOMMITTED_BYTES_MAX: u64 = 512 * 1024 * 1024;
 
-/// How many proposals are held while nobody leads; beyond that they are refused.
+/// Maximum number of proposals queued while there is no leader.
 pub const HELD_PROPOSALS_MAX: usize = 10_000;
 
-/// How many bytes of proposals are held while nobody leads; beyond that they are refused.
+/// Maximum bytes of proposals queued while there is no leader.
 pub const HELD_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// How many bytes of committed entries may be with apply unconfirmed.
+/// Maximum bytes of entries delivered to apply but not yet applied.
 pub const APPLY_CREDIT_BYTES: u64 = 32 * 1024 * 1024;
 
-/// How many bytes of applied entries stay in memory for slow followers, unless the configuration says otherwise; the oldest
-/// go, and a follower that needs them gets the state. etcd counts entries only, which are gigabytes where values are
-/// large.
+/// The default limit on applied entries kept in memory for slow followers; a follower further behind gets a
+/// snapshot. etcd limits only their number, which can mean gigabytes with large values.
 pub const CATCH_UP_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
-/// The same while there is no other member. One that is added needs what comes behind the state that it gets.
+/// The same limit in a single-member cluster, where only a new member needs the entries after its snapshot.
 pub const CATCH_UP_BYTES_ALONE: u64 = 8 * 1024 * 1024;
 
-/// How many reads may wait for a read index; beyond that they are refused.
+/// Maximum number of reads waiting for a read index.
 pub const READS_WAITING_MAX: usize = 262_144;
 
-/// What one member's consensus is set up with.
+/// A member's Raft configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// This member; never 0.
     pub member: MemberId,
-    /// Where election timeouts come from, beside member and term.
+    /// Seeds the election timeouts, together with member ID and term.
     pub seed: u64,
-    /// A number that no earlier start of this member had: part of every read context.
+    /// Unique to each start of this member. Part of every read context.
     pub boot_nonce: u64,
     /// Ticks between heartbeats of a leader; at least 1.
     pub heartbeat_ticks: usize,
@@ -121,19 +117,19 @@ pub struct Config {
     pub election_ticks: usize,
     /// Ask for votes without raising the term first (`--pre-vote`).
     pub pre_vote: bool,
-    /// The log in memory is trimmed each time so many entries were applied (`--snapshot-count`).
+    /// Number of applied entries between trims of the in-memory log (`--snapshot-count`).
     pub snapshot_count: u64,
     /// How many applied entries stay in memory for slow followers.
     pub catch_up_entries: u64,
-    /// How many bytes of them stay at most; see [`CATCH_UP_BYTES_MAX`] and [`CATCH_UP_BYTES_ALONE`].
+    /// The size limit for those entries; see [`CATCH_UP_BYTES_MAX`] and [`CATCH_UP_BYTES_ALONE`].
     pub catch_up_bytes_max: u64,
-    /// How many bytes of committed entries may be with apply unconfirmed; beyond that the others wait.
+    /// Maximum bytes of entries delivered to apply but not yet applied.
     pub apply_credit_bytes: u64,
-    /// The largest raft message in bytes of entries; a message has at least one entry, whatever its size.
+    /// Maximum entry bytes per Raft message. A single entry may exceed it.
     pub message_bytes_max: u64,
-    /// How long a proposal or read is held while nobody leads.
+    /// How long a proposal or read stays queued without a leader.
     pub request_timeout_ticks: u64,
-    /// The disk may lose what it has acknowledged when power fails (`--unsafe-no-fsync`).
+    /// Acknowledged writes may be lost on power failure (`--unsafe-no-fsync`).
     pub unsafe_disk: bool,
 }
 
@@ -158,127 +154,126 @@ impl Config {
     }
 }
 
-/// Something that waits for its place in the log.
+/// A request to be appended to the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proposal {
-    /// Who waits for it; 0 for nobody.
+    /// The request ID; 0 if no client is waiting.
     pub id: RequestId,
     /// An encoded `InternalRaftRequest`.
     pub data: Bytes,
 }
 
-/// A read that waits until it may run; chosen by the caller, unique among those that wait.
+/// Identifies a pending read. Chosen by the caller, and unique among pending reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadToken(pub u64);
 
-/// What consensus is told.
+/// An input to [`Consensus`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Input {
     /// One heartbeat interval has passed.
     Tick,
-    /// Requests to be put into the log, in this order.
+    /// Proposes requests, in this order.
     Propose(Vec<Proposal>),
-    /// A request of a leader's own. It goes into the log by this member in this term, or is dropped:
-    /// what a leader wants may be wrong once another one leads.
+    /// An internal proposal of the leader. It is appended in the current term or dropped, never forwarded: it
+    /// may be wrong under another leader.
     Intend(Bytes),
-    /// A membership change to be put into the log. Its id is the request that waits for it.
+    /// Proposes a membership change. Its ID is the request ID.
     ProposeConfChange(raftpb::ConfChange),
-    /// A read wants the index it must see.
+    /// Requests a read index.
     Read(ReadToken),
     /// All appends up to this ticket are durable.
     Persisted(Ticket),
     /// Everything up to this index is applied.
     Applied(LogIndex),
-    /// The state at this snapshot is durable, and the log is to say so: answered by
-    /// [`Output::AppendSnapshot`] when everything that reaches it is on its way to the log.
+    /// A checkpoint is durable. [`Output::AppendSnapshot`] records it in the WAL, after all entries that it
+    /// covers.
     Checkpointed(walpb::Snapshot),
-    /// Apply carried out a membership change (member 0: apply refused it). Comes before the
-    /// `Applied` that covers it.
+    /// A membership change was applied, or rejected if the node ID is 0. Precedes the `Applied` that covers
+    /// it.
     ConfChanged {
         /// The index of its entry.
         index: LogIndex,
         /// The change.
         change: raftpb::ConfChange,
     },
-    /// A message from a peer; none that carries a snapshot.
+    /// A peer's message, other than a snapshot.
     Message(Box<raftpb::Message>),
-    /// A message from the leader with a snapshot, whose state was received whole. Answered by
-    /// [`Output::Install`] or [`Output::SnapshotRefused`].
+    /// The message of a completely received snapshot. Results in [`Output::Install`] or
+    /// [`Output::SnapshotRefused`].
     Snapshot(Box<raftpb::Message>),
-    /// A message to this peer was lost on the way, or its connection is down.
+    /// A message to this peer was dropped, or its connection is down.
     Unreachable(MemberId),
-    /// What became of a snapshot that was sent.
+    /// The outcome of an [`Output::SendSnapshot`].
     SnapshotSent {
-        /// Which one.
+        /// Identifies the snapshot.
         number: SnapshotNumber,
-        /// Whether the peer has received it whole.
+        /// Whether the peer received all of it.
         received: bool,
     },
-    /// All connections from this peer are closed. When it leads, it has probably died: this member
-    /// asks soon whether it would be elected, in an order among the members that avoids collisions.
+    /// This peer has closed all its connections. If it is the leader, it has probably died and a fast
+    /// election starts.
     Closed(MemberId),
-    /// The peers are connected, or enough time was given for it: a member that has just started and
-    /// knows no leader counts its first election time-out as nearly over
-    /// (`--initial-election-tick-advance`).
+    /// The peers are connected, or have had enough time to connect. If no leader is known, most of the first
+    /// election timeout counts as elapsed (`--initial-election-tick-advance`).
     /// Source: etcd 3.7.1 `server/etcdserver/server.go`, `adjustTicks`.
     AdvanceElection,
-    /// Hand leadership over to this member.
+    /// Transfers leadership to the given member.
     TransferLeader(MemberId),
     /// Try to become leader now.
     Campaign,
-    /// What the list of members of this peer says of this member; see [`Consensus::await_peers`].
+    /// How this peer lists the local member; see [`Consensus::await_peers`].
     PeerRecord(MemberId, PeerRecord),
-    /// What a comparison with the logs of peers has shown; see [`Consensus::await_histories`].
+    /// The result of comparing logs with a peer; see [`Consensus::await_histories`].
     History(History),
 }
 
-/// What a comparison with the logs of peers has shown.
+/// The result of comparing committed entries with peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum History {
     /// This peer has the same committed entry at an index, or nothing to compare.
     Fits(MemberId),
-    /// A peer has another committed entry at this index.
+    /// A peer has a different committed entry at this index.
     Differs(LogIndex),
     /// All peers were asked.
     Compared,
 }
 
-/// What a peer's list of members says of this one.
+/// The local member's status according to a peer's member list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerRecord {
-    /// The peer does not answer for now.
+    /// The peer is not responding.
     Unreachable,
-    /// This member has never published itself.
+    /// This member has never published its attributes.
     NotStarted,
-    /// This member has published itself before.
+    /// This member has published its attributes before.
     Started,
 }
 
-/// Reasons why a disk is not the one that its member had. Such a member may have forgotten entries that it acknowledged
-/// and votes that it gave, so it must not vote again.
+/// Ways in which the data directory can differ from what the cluster expects. The member may have lost votes
+/// and acknowledged entries, so it must not vote again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WrongDisk {
-    /// A peer knows this member as started, and its log has nothing but the founding entries.
+    /// A peer lists this member as started, but its log has only the founding entries.
     #[error(
         "this member has already been bootstrapped: its data directory was lost, or restored from a snapshot while the cluster runs"
     )]
     Lost,
-    /// The leader knows that this member had more entries than there are.
+    /// The log lacks entries that this member has acknowledged to the leader.
     #[error(
-        "this data directory is an old copy: this member has acknowledged entries up to {acknowledged} and has none behind {last}"
+        "this data directory is an old copy: this member has acknowledged entries up to {acknowledged} but its log ends at {last}"
     )]
     Outdated {
-        /// The least index that this member has acknowledged.
+        /// This member has acknowledged at least this index.
         acknowledged: u64,
         /// The last index in its log.
         last: u64,
     },
     /// The state was restored from a snapshot, and the cluster was not.
     #[error(
-        "this data directory was restored from a snapshot, and the running cluster was not: it has other data"
+        "this data directory was restored from a snapshot, and the running cluster was not: their data differs"
     )]
     Restored,
-    /// The leader has another entry where this member has a committed one.
+    /// The leader's log contradicts a locally committed entry.
     #[error(
         "this data directory and the cluster have different histories from entry {index} on, as after a restore of other members: \
          keep a copy if the data here may be the right one"
@@ -289,62 +284,61 @@ pub enum WrongDisk {
     },
 }
 
-/// What consensus wants done.
+/// An output of [`Consensus`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Output {
-    /// Write this to the log and say when it is durable.
+    /// Append this to the WAL and report it with [`Input::Persisted`].
     Append(Append),
-    /// Write to the log that the state at a snapshot, from the leader or our own, is durable, and say
-    /// when that is durable itself. Tickets are those of [`Output::Append`].
+    /// Append the WAL record for a checkpoint or received snapshot. Shares its ticket sequence with
+    /// [`Output::Append`].
     AppendSnapshot {
         /// Comes back in [`Input::Persisted`].
         ticket: Ticket,
-        /// The snapshot; the log before it counts no more.
+        /// The record, which supersedes all earlier entries.
         snapshot: walpb::Snapshot,
-        /// The hard state that reaches it.
+        /// A hard state whose commit index covers the record.
         hard_state: raftpb::HardState,
-        /// Whether the leader sent it: then the log behind it counts no more either.
+        /// Whether the snapshot came from the leader. If so, later entries are discarded too.
         received: bool,
     },
     /// Apply these in order. Never empty.
     Commit(Vec<raftpb::Entry>),
-    /// The snapshot at this index is durable in the log: its state takes the place of what was
-    /// applied so far. What is committed next follows it.
+    /// The WAL record of the snapshot at this index is durable: install the snapshot. Later commits continue
+    /// from it.
     Install(LogIndex),
-    /// The snapshot at this index is not wanted: it is not newer than what is there.
+    /// The snapshot at this index is not needed.
     SnapshotRefused(LogIndex),
     /// These reads may run once `index` is applied.
     ReadReady {
-        /// The reads, in the order in which they came.
+        /// The reads, in arrival order.
         tokens: Vec<ReadToken>,
-        /// What they must see.
+        /// Their read index.
         index: LogIndex,
     },
     /// The request did not enter the log and never will.
     Refused {
         /// The request.
         id: RequestId,
-        /// Why.
+        /// The reason.
         reason: Refusal,
     },
     /// The read cannot be confirmed.
     ReadRefused {
         /// The read.
         token: ReadToken,
-        /// Why.
+        /// The reason.
         reason: Refusal,
     },
-    /// For the peer named in it.
+    /// Send this message to its recipient.
     Send(Box<raftpb::Message>),
-    /// For the peer named in it, which needs entries that are gone: the message with the whole
-    /// state as it is applied now or later. Nothing else is sent to that peer until
-    /// [`Input::SnapshotSent`] comes.
+    /// Send this message with a snapshot, because the peer needs trimmed entries. Replication to the peer
+    /// pauses until [`Input::SnapshotSent`].
     SendSnapshot(SnapshotNumber, Box<raftpb::Message>),
     /// Term, leader or role changed.
     Leadership(Leadership),
     /// An invariant broke; the process must stop.
     Stop(String),
-    /// The process must stop and the member be replaced. Nothing else is done from now on.
+    /// The process must stop and the member must be replaced. No more outputs follow.
     WrongDisk(WrongDisk),
 }
 
@@ -352,72 +346,70 @@ pub enum Output {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotNumber(pub u64);
 
-/// Why something was refused.
+/// Reasons a proposal or read is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// Too much is under way already.
+    /// The member is overloaded.
     TooManyRequests,
-    /// No leader was found while the request was held.
+    /// The request timed out waiting for a leader.
     NoLeader,
     /// This member is not in the cluster any more.
     Removed,
-    /// The membership change is none that etcd defines.
+    /// The membership change is invalid.
     Malformed,
 }
 
-/// The part that this member plays.
+/// A member's Raft role.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
     /// Follows a leader, or waits for one.
     #[default]
     Follower,
-    /// Asks whether it would get votes.
+    /// Requests pre-votes.
     PreCandidate,
-    /// Asks for votes.
+    /// Requests votes.
     Candidate,
-    /// Leads.
+    /// Replicates the log.
     Leader,
 }
 
-/// Who leads, as far as this member knows.
+/// This member's view of the current term and leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
     /// The current term.
     pub term: Term,
     /// The leader of that term; 0 while unknown.
     pub leader: MemberId,
-    /// What this member is.
+    /// This member's role.
     pub role: Role,
-    /// This member leads and has applied an entry of its own term: whatever an earlier leader put
-    /// into the log is decided.
+    /// This member is the leader and has applied an entry of its own term, so all entries of earlier leaders
+    /// are resolved.
     pub settled: bool,
-    /// It is settled and the only voter: whatever was ever acknowledged in the cluster is applied
-    /// here, so a linearizable read needs no round and may run on the published view at once.
+    /// `settled`, and the only voter. Every acknowledged write is applied here, so linearizable reads can use
+    /// the published view without a read index.
     ///
-    /// Nobody but this member can acknowledge a write while this holds. It falls when a change that
-    /// adds a voter is applied, and the output that says so comes before the first message to the
-    /// new voter. A read that began before that may still run: it is concurrent with whatever the
-    /// larger cluster decides.
+    /// Cleared when a change that adds a voter is applied, before any message is sent to that voter. Reads
+    /// that started earlier remain valid: they are concurrent with anything the larger cluster commits.
     pub alone: bool,
 }
 
-/// How far a peer is, as its leader knows.
+/// The leader's view of a member's replication progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerProgress {
-    /// The peer; the leader itself is among them.
+    /// The member, which may be the leader itself.
     pub member: MemberId,
-    /// Whether it has no vote.
+    /// Whether it is a learner.
     pub is_learner: bool,
     /// The last index that it is known to have.
     pub matched: LogIndex,
-    /// Whether it was heard of within the last election time-out.
+    /// Whether it responded within the last election timeout.
     pub is_active: bool,
 }
 
-/// Where consensus stands, for status replies and metrics.
+/// Raft's state, for status responses and metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Status {
-    /// Who leads.
+    /// The term, leader and role.
     pub leadership: Leadership,
     /// The last index in the log.
     pub last: LogIndex,
@@ -427,6 +419,6 @@ pub struct Status {
     pub committed: LogIndex,
     /// The last index applied.
     pub applied: LogIndex,
-    /// How many proposals are held or uncommitted.
+    /// Number of queued or uncommitted proposals.
     pub proposals_pending: u64,
 }

@@ -1,17 +1,15 @@
 //! Reads that wait for a read index.
 //!
-//! One round is under way at a time and serves everybody who waited when it began; who comes later
-//! waits for the next. A round that is not answered (a lost message, a leader that fell) is begun
-//! again under a new context, so a late answer to the old one finds nobody.
+//! One ReadIndex round is in flight at a time. It covers all reads that were pending when it started; later
+//! reads wait for the next. A round without a response is retried with a new context, so late responses are
+//! ignored.
 //!
-//! # A question that is half of its answer
+//! # Skipping the heartbeat round
 //!
-//! A leader has to know from a quorum that nobody has elected another one. A follower that asks tells
-//! the term in which it asks: at this moment, which is after its reads came, it has not voted in a
-//! later one. Where leader and asker are a quorum by themselves, as two of three are, a round of
-//! heartbeats could tell no more, and the leader answers at once: whoever was elected before the
-//! reads came had the vote of one of the two. Official members put something shorter into a context,
-//! which tells no term, and get their round.
+//! The leader needs a quorum to confirm that no newer leader exists. A follower's request includes its term,
+//! which proves that it had not voted in a later term when its reads arrived. If leader and follower form a
+//! quorum, as two of three do, any newer leader would have needed one of their votes, so the leader responds
+//! immediately. etcd's shorter contexts carry no term and get the usual round.
 
 use std::collections::VecDeque;
 
@@ -19,15 +17,14 @@ use kvorum_proto::ids::{MemberId, Term};
 
 use super::{READS_WAITING_MAX, ReadToken, Refusal};
 
-/// After so many ticks an unanswered round is begun again (500 ms with ticks of 100 ms).
+/// A round is retried after this many ticks (500 ms by default).
 /// Source: etcd 3.7.1 `server/etcdserver/v3_server.go`, `readIndexRetryTime`.
 const ROUND_TICKS_MAX: u64 = 5;
 
-/// What names a round: member, boot nonce, counter and term, each big-endian. A leader tells rounds of
-/// all members apart by it.
+/// Identifies a round across the cluster: member ID, boot nonce, counter and term, each big-endian.
 pub(super) type Context = [u8; 32];
 
-/// Who asks under this context and in which term; none if it is not one of ours.
+/// Returns `None` for a context from etcd.
 pub(super) fn asker(context: &[u8]) -> Option<(MemberId, Term)> {
     let context: &Context = context.try_into().ok()?;
     let (member, _) = context.split_first_chunk()?;
@@ -38,13 +35,12 @@ pub(super) fn asker(context: &[u8]) -> Option<(MemberId, Term)> {
     ))
 }
 
-/// The reads that wait.
 #[derive(Debug)]
 pub(super) struct Reads {
     member: MemberId,
     nonce: u64,
     counter: u64,
-    /// Each with the tick at which it came; ascending.
+    /// With their arrival tick, oldest first.
     waiting: VecDeque<(u64, ReadToken)>,
     round: Option<Round>,
 }
@@ -53,7 +49,7 @@ pub(super) struct Reads {
 struct Round {
     context: Context,
     begun: u64,
-    /// How many of `waiting`, from the front, it serves.
+    /// The round covers this many reads at the front of `waiting`.
     serves: usize,
 }
 
@@ -68,10 +64,10 @@ impl Reads {
         }
     }
 
-    /// Takes a read in.
+    /// Queues a read.
     ///
     /// # Errors
-    /// When as many as may already wait.
+    /// If the queue is full.
     pub(super) fn push(&mut self, now: u64, token: ReadToken) -> Result<(), Refusal> {
         if self.waiting.len() >= READS_WAITING_MAX {
             return Err(Refusal::TooManyRequests);
@@ -80,13 +76,12 @@ impl Reads {
         Ok(())
     }
 
-    /// Whether nobody waits.
     pub(super) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 
-    /// Begins a round for all that wait, unless one is under way or nobody waits. This member has not
-    /// voted in a later term than `term`.
+    /// Starts a round unless one is in flight or no reads are pending. This member must not have voted after
+    /// `term`.
     pub(super) fn begin(&mut self, now: u64, term: Term) -> Option<Context> {
         if self.round.is_some() || self.waiting.is_empty() {
             return None;
@@ -94,8 +89,8 @@ impl Reads {
         self.counter += 1;
         let mut context = Context::default();
         let words = [self.member.0, self.nonce, self.counter, term.0];
-        for (place, word) in context.chunks_exact_mut(8).zip(words) {
-            place.copy_from_slice(&word.to_be_bytes());
+        for (slot, word) in context.chunks_exact_mut(8).zip(words) {
+            slot.copy_from_slice(&word.to_be_bytes());
         }
         self.round = Some(Round {
             context,
@@ -105,14 +100,14 @@ impl Reads {
         Some(context)
     }
 
-    /// The reads that the answered round serves; none if it is not the one under way.
+    /// Returns the confirmed reads, or nothing if `context` is not the current round's.
     pub(super) fn finish(&mut self, context: &[u8]) -> Vec<ReadToken> {
         match &self.round {
             Some(round) if round.context == context => {
-                let serves = round.serves;
+                let count = round.serves;
                 self.round = None;
                 self.waiting
-                    .drain(..serves)
+                    .drain(..count)
                     .map(|(_, token)| token)
                     .collect()
             }
@@ -120,13 +115,12 @@ impl Reads {
         }
     }
 
-    /// Gives the round up; its reads join the next one.
+    /// Its reads join the next round.
     pub(super) fn restart(&mut self) {
         self.round = None;
     }
 
-    /// A tick passed: gives up a round that is too old, and returns the reads that came before
-    /// `oldest`.
+    /// Abandons a timed-out round, and returns the reads that arrived before `oldest`.
     pub(super) fn tick(&mut self, now: u64, oldest: u64) -> Vec<ReadToken> {
         if self
             .round
@@ -135,7 +129,7 @@ impl Reads {
         {
             self.round = None;
         }
-        let stale = self.waiting.partition_point(|&(came, _)| came < oldest);
+        let stale = self.waiting.partition_point(|&(arrived, _)| arrived < oldest);
         if let Some(round) = &mut self.round {
             round.serves = round.serves.saturating_sub(stale);
         }
@@ -145,7 +139,7 @@ impl Reads {
             .collect()
     }
 
-    /// Whether no round serves more reads than wait.
+    /// Whether the current round covers only pending reads.
     pub(super) fn is_consistent(&self) -> bool {
         self.round
             .as_ref()
@@ -158,7 +152,7 @@ mod tests {
     use super::*;
 
     fn push(reads: &mut Reads, now: u64, token: u64) {
-        reads.push(now, ReadToken(token)).expect("room");
+        reads.push(now, ReadToken(token)).expect("the queue is not full");
     }
 
     #[test]
@@ -166,12 +160,12 @@ mod tests {
         let mut reads = Reads::new(MemberId(1), 7);
         push(&mut reads, 0, 1);
         push(&mut reads, 0, 2);
-        let first = reads.begin(0, Term(3)).expect("reads wait");
+        let first = reads.begin(0, Term(3)).expect("reads are pending");
         push(&mut reads, 0, 3);
         assert_eq!(reads.begin(0, Term(3)), None, "one round at a time");
         assert_eq!(reads.finish(&first), [ReadToken(1), ReadToken(2)]);
         assert_eq!(reads.finish(&first), [], "answered once");
-        let second = reads.begin(0, Term(3)).expect("one came late");
+        let second = reads.begin(0, Term(3)).expect("one read is still pending");
         assert_ne!(first, second);
         assert_eq!(reads.finish(&second), [ReadToken(3)]);
     }
@@ -180,18 +174,18 @@ mod tests {
     fn a_context_tells_who_asks_in_which_term() {
         let mut reads = Reads::new(MemberId(1), 7);
         push(&mut reads, 0, 1);
-        let context = reads.begin(0, Term(3)).expect("a read waits");
+        let context = reads.begin(0, Term(3)).expect("a read is pending");
         assert_eq!(asker(&context), Some((MemberId(1), Term(3))));
-        assert_eq!(asker(&context[..8]), None, "that of an official member");
+        assert_eq!(asker(&context[..8]), None, "etcd's contexts carry no term");
     }
 
     #[test]
     fn a_late_answer_to_an_old_round_serves_nobody() {
         let mut reads = Reads::new(MemberId(1), 7);
         push(&mut reads, 0, 1);
-        let old = reads.begin(0, Term(3)).expect("reads wait");
+        let old = reads.begin(0, Term(3)).expect("reads are pending");
         assert_eq!(reads.tick(ROUND_TICKS_MAX, 0), []);
-        let new = reads.begin(ROUND_TICKS_MAX, Term(3)).expect("begun again");
+        let new = reads.begin(ROUND_TICKS_MAX, Term(3)).expect("the round is retried");
         assert_eq!(reads.finish(&old), []);
         assert_eq!(reads.finish(&new), [ReadToken(1)]);
     }
@@ -211,7 +205,7 @@ mod tests {
         let mut reads = Reads::new(MemberId(1), 7);
         push(&mut reads, 0, 1);
         push(&mut reads, 4, 2);
-        let round = reads.begin(4, Term(3)).expect("reads wait");
+        let round = reads.begin(4, Term(3)).expect("reads are pending");
         assert_eq!(reads.tick(5, 3), [ReadToken(1)]);
         assert!(reads.is_consistent());
         assert_eq!(reads.finish(&round), [ReadToken(2)]);

@@ -1,6 +1,6 @@
-//! What the raft crate has to say goes to `tracing`, like everything else.
+//! Forwards the `slog` output of raft-rs to `tracing`.
 
-/// Hands the crate's lines on; what is below information was compiled out or is dropped here.
+/// Drops records below the info level.
 struct Report;
 
 impl slog::Drain for Report {
@@ -19,7 +19,6 @@ impl slog::Drain for Report {
     }
 }
 
-/// The logger that the crate asks for.
 pub(super) fn logger() -> slog::Logger {
     slog::Logger::root(Report, slog::o!())
 }

@@ -1,6 +1,6 @@
-//! Consensus against a disk, an apply loop and a network that the test controls.
+//! Tests consensus with a simulated disk, apply loop and network.
 //!
-//! Most of what consensus does is shown by scripts (the module `scripts`). Here is what scripts cannot say.
+//! Most cases are in `scripts`. These are the ones that scripts cannot express.
 
 mod cluster;
 mod command;
@@ -67,17 +67,18 @@ fn unusable_logs_are_rejected() {
     );
 }
 
-/// A follower asks for a read index, and its context is changed on the way. Returns what the leader sends.
+/// Returns what the leader sends when a follower's read index request arrives with its context modified by
+/// `change`.
 fn leader_sends(members: u64, change: impl Fn(&mut Vec<u8>)) -> Vec<raftpb::MessageType> {
     let mut cluster = Cluster::new(members);
     let leader = cluster.elect();
     let follower = (leader + 1) % members as usize;
     cluster.members[follower].input(Input::Read(ReadToken(5)));
-    for mut question in cluster.take_sent() {
-        let mut context = question.entries[0].data().to_vec();
+    for mut request in cluster.take_sent() {
+        let mut context = request.entries[0].data().to_vec();
         change(&mut context);
-        question.entries[0].data = Some(context.into());
-        cluster.deliver(question);
+        request.entries[0].data = Some(context.into());
+        cluster.deliver(request);
     }
     let sent = cluster.members[leader].sent.iter();
     let sent = sent.map(raftpb::Message::r#type).collect();
@@ -94,14 +95,14 @@ fn leader_answers_a_read_at_once_if_the_asker_completes_a_quorum() {
     assert_eq!(
         leader_sends(4, |_| {}),
         round[..3],
-        "two of four are no quorum"
+        "two of four are not a quorum"
     );
     assert_eq!(leader_sends(5, |_| {}), round);
     let official = |context: &mut Vec<u8>| context.truncate(8);
     assert_eq!(
         leader_sends(3, official),
         round[..2],
-        "an official member names no term"
+        "etcd's contexts carry no term"
     );
     let earlier_term = |context: &mut Vec<u8>| context[31] -= 1;
     assert_eq!(leader_sends(3, earlier_term), round[..2]);

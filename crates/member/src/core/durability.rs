@@ -1,4 +1,4 @@
-//! The part of the core that brings the state into files; see [`crate::checkpoint`].
+//! Schedules checkpoints and segment jobs; see [`crate::checkpoint`].
 
 use kvorum_mvcc::StoreJob;
 use kvorum_proto::ids::{LogIndex, Moment};
@@ -10,28 +10,28 @@ use crate::checkpoint::{self, Done, Job, Policy};
 use crate::consensus::{self, ReadToken};
 
 impl Core {
-    /// Changes when checkpoints are made, never what is in them.
+    /// Sets when checkpoints are taken.
     pub fn set_checkpoint_policy(&mut self, policy: Policy) {
         self.checkpoints.set_policy(policy);
     }
 
-    /// Changes the size at which a run in memory becomes a file, in bytes. Small ones are for tests.
+    /// Sets the size at which the in-memory run becomes a segment.
     pub fn set_segment_bytes(&mut self, bytes: u64) {
         self.segment_bytes = bytes;
         self.apply.store_mut().set_segment_bytes(bytes);
     }
 
-    /// The entry from which a start would replay the log.
+    /// The index from which a restart would replay the log.
     pub fn last_checkpoint(&self) -> LogIndex {
         self.checkpoints.last()
     }
 
-    /// Begins a checkpoint as soon as none is under way, however little is new.
+    /// Requests a checkpoint regardless of the policy.
     pub fn ask_for_checkpoint(&mut self) {
         self.checkpoints.ask();
     }
 
-    /// None is made during a replay.
+    /// No checkpoints are taken during replay.
     pub(super) fn checkpoint_is_due(&self, now: Moment) -> bool {
         self.may_checkpoint() && self.checkpoints.is_due(self.apply.applied(), now)
     }
@@ -88,14 +88,12 @@ impl Core {
         }
     }
 
-    /// Hands out what the store wants of the disk.
     pub(super) fn drain_store(&mut self) {
         while let Some(job) = self.apply.store_mut().take_job() {
             self.store_job(job, Job::Store);
         }
     }
 
-    /// Lets the copier begin where it is worth it.
     pub(super) fn plan_copy(&mut self) {
         self.drain_store();
         if self.replay().is_none() && self.apply.store_mut().copy() {
@@ -119,7 +117,7 @@ impl Core {
         self.outputs.push_back(Output::StateJob(job));
     }
 
-    /// What is older than a checkpoint that the log has durably may go.
+    /// Releases older files once the checkpoint's WAL record is durable.
     pub(super) fn checkpoint_recorded(&mut self) {
         let Some((index, segments)) = self.checkpoints.persisted(self.durable) else {
             return;
@@ -131,7 +129,7 @@ impl Core {
         self.drain_apply(false, 0);
     }
 
-    /// Apply has taken over the state of a snapshot, whose record is durable in the log.
+    /// Called after apply has installed a snapshot whose WAL record is durable.
     pub(super) fn state_installed(&mut self) {
         let index = self.apply.applied();
         let mut old = self.checkpoints.install(index, self.apply.files());

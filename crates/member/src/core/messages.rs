@@ -28,24 +28,23 @@ pub enum Input {
     StateDone(checkpoint::Done),
     /// A client renews a lease. Answered by [`Output::Lease`].
     KeepAlive {
-        /// Identifies the answer.
+        /// Identifies the response.
         token: lease::Token,
         /// The lease.
         id: LeaseId,
     },
     /// A client asks for the remaining TTL of a lease. Answered by [`Output::Lease`].
     TimeToLive {
-        /// Identifies the answer.
+        /// Identifies the response.
         token: lease::Token,
         /// The lease.
         id: LeaseId,
     },
-    /// The client no longer waits for this answer about a lease.
+    /// The client has canceled this lease request.
     Forget(lease::Token),
     /// A message from a peer. Snapshots arrive as [`Input::Snapshot`] instead.
     Message(Box<raftpb::Message>),
-    /// A snapshot from the leader, completely received and verified. Its state is already durable beside the current
-    /// one. Answered by [`Output::SnapshotDone`].
+    /// A snapshot from the leader that is already verified and durable. Results in [`Output::SnapshotDone`].
     Snapshot {
         /// The message that announced the snapshot.
         message: Box<raftpb::Message>,
@@ -70,10 +69,9 @@ pub enum Input {
     TransferLeader(MemberId),
     /// Reduces the reported size of the store to the size in use.
     Defragment,
-    /// Makes a checkpoint as soon as there is anything new, however little.
+    /// Requests a checkpoint regardless of the policy.
     Checkpoint,
-    /// The disk is nearly full, or no longer is. When it is, a checkpoint is made as soon as there is anything new, so that
-    /// older files can be removed.
+    /// Whether the disk is nearly full. If so, a checkpoint is requested so that old files can be removed.
     DiskShort(bool),
     /// Writes what is still buffered in memory, because the process is about to exit.
     Flush,
@@ -106,9 +104,9 @@ pub enum Output {
         /// The request.
         id: RequestId,
     },
-    /// A received snapshot has replaced the state, and everything that was committed by then is applied. Requests that
-    /// were proposed before the last [`Input::Snapshot`] and have no reply will hardly get one: their entries are part of
-    /// the snapshot or were lost, and nobody knows which. Later requests are in no earlier snapshot and get their replies.
+    /// A snapshot was installed and everything committed by then is applied. Proposals made before the last
+    /// [`Input::Snapshot`] that still have no reply are unlikely to get one: they are either in the snapshot
+    /// or lost. Later proposals are unaffected.
     AnswersLost,
     /// These reads may run on the last published view.
     ReadReady(Vec<ReadToken>),
@@ -121,7 +119,7 @@ pub enum Output {
     },
     /// An input for the watch hub, which belongs to the shell.
     Watch(watch::Input),
-    /// An answer about a lease.
+    /// The response to a keep-alive or TTL request.
     Lease(lease::Output),
     /// A message for the peer named in it. Messages may be lost or reordered, but a proposal must never be duplicated.
     Send(Box<raftpb::Message>),
@@ -145,8 +143,7 @@ pub enum Output {
     },
     /// The term, the leader or the role has changed.
     Leadership(Leadership),
-    /// Memory that is no longer needed, including the previously published view. Drop it on a thread where that delays
-    /// nobody.
+    /// Memory to free, including the previous view. Drop it off the critical path.
     Free(Freed),
     /// An event for operators or metrics. The published view already contains it.
     Notice(Effect),

@@ -1,5 +1,4 @@
-//! The part of the core that finds out whether the member's disk is the one that it had; see the module `first_start` of
-//! consensus.
+//! Detects a lost or outdated data directory; see `consensus::first_start`.
 
 use kvorum_proto::ids::LogIndex;
 use kvorum_proto::raftpb;
@@ -9,9 +8,9 @@ use crate::cluster::Replacement;
 use crate::consensus::WrongDisk;
 
 impl Core {
-    /// Has a member that has taken part in nothing yet exchange no message with a peer before [`Input::PeerRecord`] says that the
-    /// peer knows it as not started. Returns whether the shell has to ask the peers. For the commands that an operator may
-    /// need, the member is called `name` and reached at `urls` where the roster does not tell.
+    /// On a first start, blocks messages with each peer until [`Input::PeerRecord`] confirms that the peer
+    /// lists this member as unstarted. Returns whether the shell must query the peers. `name` and `urls` are
+    /// fallbacks for the replacement instructions.
     ///
     /// [`Input::PeerRecord`]: super::Input::PeerRecord
     pub fn await_peers(&mut self, name: &str, urls: &[String]) -> bool {
@@ -20,15 +19,15 @@ impl Core {
         self.consensus.await_peers()
     }
 
-    /// Has a member take no entries of a peer before [`Input::History`] says that their logs were compared. Returns whether the
-    /// shell has to compare them.
+    /// Blocks a peer's entries until [`Input::History`] reports that the logs were compared. Returns whether
+    /// the shell must compare them.
     ///
     /// [`Input::History`]: super::Input::History
     pub fn await_histories(&mut self) -> bool {
         self.consensus.await_histories()
     }
 
-    /// The newest committed entry up to an index that is in memory.
+    /// The last committed entry at or before `up_to`, if it is still in memory.
     pub fn committed_entry(&self, up_to: LogIndex) -> Option<raftpb::Entry> {
         self.entry(up_to.min(self.status().committed))
     }
@@ -40,8 +39,8 @@ impl Core {
 
     pub(super) fn wrong_disk(&mut self, reason: WrongDisk) {
         let id = self.apply.local().member;
-        let roster = &self.apply.cluster().roster;
-        let steps = Replacement::of(id, roster.members(), &self.own_name, &self.own_urls);
+        let membership = &self.apply.cluster().roster;
+        let steps = Replacement::of(id, membership.members(), &self.own_name, &self.own_urls);
         self.outputs.push_back(Output::Stop {
             reason: format!("{reason}; {steps}"),
         });

@@ -1,8 +1,6 @@
 //! Routes the outputs of each machine to the inputs of the others.
 //!
-//! The server and the simulator both use it through [`Core`](super::Core), so there is no second set
-//! of routes that could differ. A route depends on one output and on the little that [`Router`]
-//! remembers.
+//! The server and the simulator share this routing through [`Core`](super::Core).
 //!
 //! ```text
 //!            Append                 Persisted
@@ -38,15 +36,13 @@ pub const REMOVED: &str = "the member has been permanently removed from the clus
 pub(crate) enum Delivery {
     Consensus(consensus::Input),
     Append(LogInput),
-    /// Install the received state of this snapshot.
+    /// Install the received snapshot at this index.
     Install(LogIndex),
-    /// Discard the received state of this snapshot.
     Drop(LogIndex),
-    /// Send the whole state to a peer.
     SendSnapshot(SnapshotNumber, Box<raftpb::Message>),
     Apply(apply::Input),
     Lease(lease::Input),
-    /// The disk is not the member's own, so the member has to be replaced.
+    /// The data directory is lost or outdated, so the member must be replaced.
     WrongDisk(WrongDisk),
     Outside(Output),
 }
@@ -54,7 +50,7 @@ pub(crate) enum Delivery {
 /// Read tokens from here on confirm leadership for the lease deadlines. Lower ones belong to the shell.
 pub(crate) const CONFIRM_TOKENS: u64 = 1 << 63;
 
-/// Read tokens from here on ask what was committed when a received snapshot was installed.
+/// Read tokens from here on fetch the commit index after a snapshot is installed.
 pub(crate) const INSTALLED_TOKENS: u64 = CONFIRM_TOKENS | 1 << 62;
 
 /// An input of the log.
@@ -69,12 +65,11 @@ pub(crate) enum LogInput {
     },
 }
 
-/// Remembers what routes depend on.
 #[derive(Debug)]
 pub(crate) struct Router {
-    /// Whether this member counts down the leases.
+    /// Whether this member expires leases.
     primary: bool,
-    /// The term and whether it has a leader, as last told to the watch hub.
+    /// The term and whether it has a leader, as last sent to the watch hub.
     watch_leadership: (Term, bool),
     /// The store as last published, from which watchers read history.
     keys: View,
@@ -118,7 +113,7 @@ impl Router {
                 id,
                 result: Err(refusal(reason)),
             }),
-            // Without a leader nobody can tell which requests are part of the snapshot, and their clients have waited long.
+            // Without a leader there is no way to tell which proposals the snapshot covers, so stop waiting.
             From::ReadRefused { token, .. } if token.0 >= INSTALLED_TOKENS => {
                 Delivery::Outside(Output::AnswersLost)
             }
@@ -139,12 +134,12 @@ impl Router {
     fn leadership(&mut self, leadership: Leadership, to: &mut Vec<Delivery>) {
         if self.primary != leadership.settled {
             self.primary = leadership.settled;
-            let told = if self.primary {
+            let input = if self.primary {
                 lease::Input::Promoted
             } else {
                 lease::Input::Demoted
             };
-            to.push(Delivery::Lease(told));
+            to.push(Delivery::Lease(input));
         }
         let (term, has_leader) = (leadership.term, leadership.leader != MemberId(0));
         if self.watch_leadership != (term, has_leader) {
@@ -154,8 +149,7 @@ impl Router {
         to.push(Delivery::Outside(Output::Leadership(leadership)));
     }
 
-    /// `replayed` entries were committed before this start. Nobody waits for their replies or watches
-    /// their events; everything else happens as it did the first time.
+    /// `replayed` entries were committed before the restart, so their replies and events are dropped.
     pub(crate) fn route_apply(&mut self, effect: Effect, replayed: bool) -> Option<Delivery> {
         Some(match effect {
             Effect::Published(view) => {
@@ -170,7 +164,7 @@ impl Router {
             Effect::Accepted { id } => Delivery::Outside(Output::Accepted { id }),
             Effect::Reply { id, result } => Delivery::Outside(Output::Reply { id, result }),
             Effect::Events(batch) => self.route_events(vec![batch]),
-            // Core has taken out those of the machines.
+            // `Core` has already removed the internal tokens.
             Effect::ReadReady(tokens) => Delivery::Outside(Output::ReadReady(tokens)),
             Effect::Lease(input) => Delivery::Lease(input),
             Effect::ConfChanged { index, change } => {
@@ -218,8 +212,8 @@ impl Router {
             }
             lease::Output::Revoke(id) => intent(revoke(id)),
             lease::Output::ClearCheckpoint(id) => intent(checkpoints(&[(id, 0)])),
-            lease::Output::WriteRests(rests) => intent(checkpoints(&rests)),
-            answer => Delivery::Outside(Output::Lease(answer)),
+            lease::Output::WriteRests(ttls) => intent(checkpoints(&ttls)),
+            response => Delivery::Outside(Output::Lease(response)),
         }
     }
 }
@@ -233,8 +227,7 @@ pub(crate) fn round_of(token: ReadToken) -> lease::Round {
     lease::Round(token.0 - CONFIRM_TOKENS)
 }
 
-/// Proposes a request that no client waits for. It may be dropped, and is if this member no longer
-/// leads: the machine that wants it asks again.
+/// An internal proposal, which is dropped if this member is no longer the leader. Its originator retries.
 fn intent(payload: Payload) -> Delivery {
     let request = InternalRaftRequest {
         header: Some(Principal::SERVER.to_header(RequestId(0))),
@@ -248,20 +241,20 @@ fn revoke(id: LeaseId) -> Payload {
     Payload::LeaseRevoke(LeaseRevokeRequest { id: id.0 })
 }
 
-fn checkpoints(rests: &[(LeaseId, i64)]) -> Payload {
+fn checkpoints(remaining_ttls: &[(LeaseId, i64)]) -> Payload {
     let checkpoint = |(id, remaining_ttl): &(LeaseId, i64)| LeaseCheckpoint {
         id: id.0,
         remaining_ttl: *remaining_ttl,
     };
     Payload::LeaseCheckpoint(LeaseCheckpointRequest {
-        checkpoints: rests.iter().map(checkpoint).collect(),
+        checkpoints: remaining_ttls.iter().map(checkpoint).collect(),
     })
 }
 
 fn refusal(reason: Refusal) -> RequestError {
     match reason {
         Refusal::TooManyRequests => RequestError::TooManyRequests,
-        // etcd lets a request without a leader wait until its time is over.
+        // In etcd, a request without a leader times out.
         Refusal::NoLeader => RequestError::Timeout,
         Refusal::Removed => RequestError::Stopped,
         Refusal::Malformed => RequestError::UnknownMethod,

@@ -100,7 +100,7 @@ impl Core {
         }
     }
 
-    /// `entries` is the number of entries that were applied. Each has made one revision at most.
+    /// `entries` is the number of applied entries, each of which creates at most one revision.
     pub(super) fn drain_apply(&mut self, replayed: bool, entries: usize) {
         let mut batches = Vec::new();
         while let Some(effect) = self.apply.take_effect() {
@@ -138,7 +138,7 @@ impl Core {
         }
     }
 
-    /// Answers reads of the lease deadlines and those after a received snapshot here, and passes the others to the shell.
+    /// Handles internal read tokens and passes the others to the shell.
     fn reads_ready(&mut self, mut tokens: Vec<ReadToken>) {
         for token in tokens.extract_if(.., |token| token.0 >= CONFIRM_TOKENS) {
             if token.0 >= INSTALLED_TOKENS {
@@ -176,7 +176,7 @@ impl Core {
         due && self.lease_ticked != Some(now)
     }
 
-    /// Gives the received state of a snapshot to apply, and discards those of older snapshots.
+    /// Passes a received snapshot to apply and discards older ones.
     fn install(&mut self, index: LogIndex) {
         let newer = self.received.split_off(&LogIndex(index.0 + 1));
         let mut older = std::mem::replace(&mut self.received, newer);
@@ -189,7 +189,7 @@ impl Core {
                 self.queues.apply.push_back(apply::Input::Install(state));
             }
             None => self.outputs.push_back(Output::Stop {
-                reason: format!("the state of snapshot {} was never received", index.0),
+                reason: format!("cannot install snapshot {}: its data was never received", index.0),
             }),
         }
     }
@@ -199,7 +199,7 @@ impl Core {
             .push_back(Output::SnapshotDone { index, installed });
     }
 
-    /// Replaces the index that consensus knows to be applied by that of the state, which may be newer.
+    /// Uses the state's own metadata, which may be newer than Raft's applied index.
     fn send_snapshot(&mut self, number: SnapshotNumber, mut message: Box<raftpb::Message>) {
         let state = Backend::new(&self.apply);
         message.snapshot = Some(raftpb::Snapshot {

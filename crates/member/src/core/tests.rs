@@ -1,4 +1,4 @@
-//! A whole member on a disk in memory, stepped by hand.
+//! Tests a complete member on an in-memory disk, stepped manually.
 
 mod alone;
 mod disk;
@@ -30,7 +30,7 @@ use disk::MemoryDisk;
 const MEMBER: MemberId = MemberId(1);
 const WAL: &str = "/wal";
 const STATE: &str = "/state";
-/// No checkpoint by itself.
+/// Disables automatic checkpoints.
 const POLICY: checkpoint::Policy = checkpoint::Policy {
     entries_min: u64::MAX,
     log_bytes_max: u64::MAX,
@@ -42,17 +42,16 @@ const OPTIONS: Options = Options {
     max_wals: 2,
 };
 
-/// A member, its disk and everything that came out of it.
+/// A member, its disk and its recorded outputs.
 struct World {
     disk: MemoryDisk,
     core: Core,
     executor: Executor<MemoryDisk>,
     state: checkpoint::Executor<MemoryDisk>,
     background: BackgroundExecutor<MemoryDisk>,
-    /// Foreground jobs that the disk has not done.
+    /// Foreground WAL jobs that have not run yet.
     jobs: VecDeque<wal::Job>,
     now: Moment,
-    /// Request ids of this run begin here.
     next_request: u64,
     view: ReadView,
     replies: BTreeMap<u64, Result<Response, RequestError>>,
@@ -85,7 +84,7 @@ fn machines(run: u64) -> (Apply, Deadlines) {
     (apply, Deadlines::new(Duration::from_secs(1)))
 }
 
-/// An output as text; of a view only where it stands.
+/// Views are abbreviated to their position.
 fn line(output: &Output) -> String {
     let at = |view: &kvorum_mvcc::View| view.current_revision();
     match output {
@@ -109,7 +108,6 @@ impl World {
         })
     }
 
-    /// A start with other machines than usual.
     fn begin(
         run: u64,
         disk: MemoryDisk,
@@ -125,12 +123,12 @@ impl World {
             ..
         } = opened;
         let state = Directory::new(disk.clone(), STATE.into());
-        let found = checkpoint::open(&state, recovered, empty.local()).expect("a whole state");
+        let found = checkpoint::open(&state, recovered, empty.local()).expect("the checkpoint is intact");
         let checkpoint::Opened {
             apply, recovered, ..
         } = found;
         let view = apply.read_view();
-        let mut core = start(recovered, log, apply, lease).expect("a whole log");
+        let mut core = start(recovered, log, apply, lease).expect("the log is intact");
         core.set_checkpoint_policy(POLICY);
         core.set_segment_bytes(512);
         World {
@@ -152,7 +150,6 @@ impl World {
         }
     }
 
-    /// Born, but its first write is not on the disk.
     fn unborn() -> Self {
         let disk = MemoryDisk::default();
         let metadata = Metadata {
@@ -163,16 +160,14 @@ impl World {
         World::new(0, disk, opened)
     }
 
-    /// A member that leads.
     fn leading() -> Self {
-        let mut world = World::unborn();
-        world.settle();
-        assert_eq!(world.core.status().leadership.role, Role::Leader);
-        assert_eq!(world.core.status().applied, LogIndex(2));
-        world
+        let mut fixture = World::unborn();
+        fixture.settle();
+        assert_eq!(fixture.core.status().leadership.role, Role::Leader);
+        assert_eq!(fixture.core.status().applied, LogIndex(2));
+        fixture
     }
 
-    /// The machine loses power and the member starts again.
     fn crash(self, run: u64) -> Self {
         let (disk, opened) = self.lose_power();
         World::new(run, disk, opened)
@@ -182,11 +177,11 @@ impl World {
         drop(self.executor);
         drop(self.background);
         self.disk.crash();
-        let opened = wal::open(&self.disk, Path::new(WAL), OPTIONS).expect("the log is whole");
+        let opened = wal::open(&self.disk, Path::new(WAL), OPTIONS).expect("the log is intact");
         (self.disk, opened)
     }
 
-    /// Everything but the foreground of the disk and the background of the member.
+    /// Runs until idle, leaving foreground WAL jobs and compaction pending.
     fn run(&mut self) {
         let busy = |core: &Core, now| {
             core.ready(now)
@@ -221,17 +216,17 @@ impl World {
                 self.core.input(Input::StateDone(done));
             }
             Output::Publish(view) => {
-                assert!(self.view.applied <= view.applied, "views never go back");
+                assert!(self.view.applied <= view.applied, "a view moved backwards");
                 self.view = view;
             }
             Output::Reply { id, result } => {
                 assert!(
                     self.replies.insert(id.0, result).is_none(),
-                    "one reply for {id}"
+                    "duplicate reply for {id}"
                 );
             }
             Output::ReadReady(tokens) => self.reads.extend(tokens.iter().map(|token| token.0)),
-            Output::Lease(answer) => self.lease_answers.push(answer),
+            Output::Lease(response) => self.lease_answers.push(response),
             Output::Send(message) => self.sent.push(*message),
             Output::Stop { reason } => self.stopped = Some(reason),
             Output::Accepted { .. }
@@ -246,7 +241,6 @@ impl World {
         }
     }
 
-    /// The disk does one job.
     fn disk_turn(&mut self) {
         if let Some(job) = self.jobs.pop_front() {
             self.executor.run(&job).expect("the disk works");
@@ -310,258 +304,259 @@ impl World {
 
 #[test]
 fn a_put_is_answered_once_and_only_after_the_disk_has_it() {
-    let mut world = World::leading();
-    let id = world.put("a", "1");
-    world.run();
-    assert_eq!((world.jobs.len(), world.replies.len()), (1, 0));
-    assert_eq!(world.value("a"), None);
-    world.disk_turn();
-    assert!(matches!(world.replies[&id], Ok(Response::Put(_))));
-    assert_eq!(world.value("a").as_deref(), Some("1"));
-    world.settle();
-    assert_eq!(world.replies.len(), 1);
+    let mut fixture = World::leading();
+    let id = fixture.put("a", "1");
+    fixture.run();
+    assert_eq!((fixture.jobs.len(), fixture.replies.len()), (1, 0));
+    assert_eq!(fixture.value("a"), None);
+    fixture.disk_turn();
+    assert!(matches!(fixture.replies[&id], Ok(Response::Put(_))));
+    assert_eq!(fixture.value("a").as_deref(), Some("1"));
+    fixture.settle();
+    assert_eq!(fixture.replies.len(), 1);
 }
 
 #[test]
 fn the_view_is_published_before_the_reply() {
-    let mut world = World::leading();
-    world.trace.clear();
-    world.put("a", "1");
-    world.settle();
-    let place = |start: &str| {
-        world
+    let mut fixture = World::leading();
+    fixture.trace.clear();
+    fixture.put("a", "1");
+    fixture.settle();
+    let position = |start: &str| {
+        fixture
             .trace
             .iter()
             .position(|line| line.starts_with(start))
-            .expect("it came out")
+            .expect("the output is in the trace")
     };
-    assert!(place("Publish") < place("Reply"));
-    assert!(place("Publish") < place("Events"));
+    assert!(position("Publish") < position("Reply"));
+    assert!(position("Publish") < position("Events"));
 }
 
 #[test]
 fn a_lone_member_needs_ticks_until_its_commit_index_is_written() {
-    let mut world = World::leading();
+    let mut fixture = World::leading();
     for value in ["1", "2"] {
-        world.put("a", value);
-        world.settle();
+        fixture.put("a", value);
+        fixture.settle();
         let mut ticks = 0;
-        while world.core.needs_ticks() {
-            world.core.input(Input::Tick);
-            world.settle();
+        while fixture.core.needs_ticks() {
+            fixture.core.input(Input::Tick);
+            fixture.settle();
             ticks += 1;
         }
         assert_eq!(ticks, 2);
     }
-    let mut world = world.crash(1);
-    world.run();
-    assert_eq!(world.core.replay(), None, "it knows what was decided");
-    assert_eq!(world.core.status().committed, LogIndex(4));
+    let mut fixture = fixture.crash(1);
+    fixture.run();
+    assert_eq!(fixture.core.replay(), None, "the replay has finished");
+    assert_eq!(fixture.core.status().committed, LogIndex(4));
 }
 
 #[test]
 fn puts_that_come_during_a_write_share_the_next_one() {
-    let mut world = World::leading();
-    world.put("a", "1");
-    world.run();
+    let mut fixture = World::leading();
+    fixture.put("a", "1");
+    fixture.run();
     for value in ["2", "3", "4"] {
-        world.put("a", value);
-        world.run();
+        fixture.put("a", value);
+        fixture.run();
     }
-    assert_eq!((world.jobs.len(), world.replies.len()), (1, 0));
-    world.disk_turn();
-    assert_eq!((world.jobs.len(), world.replies.len()), (1, 1));
-    world.disk_turn();
-    assert_eq!(world.replies.len(), 4);
+    assert_eq!((fixture.jobs.len(), fixture.replies.len()), (1, 0));
+    fixture.disk_turn();
+    assert_eq!((fixture.jobs.len(), fixture.replies.len()), (1, 1));
+    fixture.disk_turn();
+    assert_eq!(fixture.replies.len(), 4);
 }
 
 #[test]
 fn a_read_runs_without_a_write_and_sees_what_was_answered_before() {
-    let mut world = World::leading();
-    world.put("a", "1");
-    world.settle();
-    world.core.input(Input::Read(ReadToken(7)));
-    world.run();
-    assert_eq!(world.reads, [7]);
-    assert!(world.jobs.is_empty());
-    assert_eq!(world.value("a").as_deref(), Some("1"));
+    let mut fixture = World::leading();
+    fixture.put("a", "1");
+    fixture.settle();
+    fixture.core.input(Input::Read(ReadToken(7)));
+    fixture.run();
+    assert_eq!(fixture.reads, [7]);
+    assert!(fixture.jobs.is_empty());
+    assert_eq!(fixture.value("a").as_deref(), Some("1"));
 }
 
 #[test]
 fn what_was_answered_survives_a_crash_and_nobody_is_answered_again() {
-    let mut world = World::leading();
+    let mut fixture = World::leading();
     for number in 0..100 {
-        world.put(&format!("key{number}"), "kept");
-        world.settle();
+        fixture.put(&format!("key{number}"), "kept");
+        fixture.settle();
     }
-    let records = world.records();
-    world.put("a", "lost");
-    world.run();
-    let mut world = world.crash(1);
+    let records = fixture.records();
+    fixture.put("a", "lost");
+    fixture.run();
+    let mut fixture = fixture.crash(1);
     assert_eq!(
-        world.core.replay().map(|replay| replay.applied),
+        fixture.core.replay().map(|replay| replay.applied),
         Some(LogIndex(0))
     );
-    world.core.input(Input::Read(ReadToken(1)));
-    world.settle();
-    assert_eq!(world.core.replay(), None);
-    assert_eq!(world.replies, BTreeMap::new());
-    assert_eq!(world.records(), records);
+    fixture.core.input(Input::Read(ReadToken(1)));
+    fixture.settle();
+    assert_eq!(fixture.core.replay(), None);
+    assert_eq!(fixture.replies, BTreeMap::new());
+    assert_eq!(fixture.records(), records);
     assert_eq!(
-        (world.value("key99").as_deref(), world.value("a")),
+        (fixture.value("key99").as_deref(), fixture.value("a")),
         (Some("kept"), None)
     );
-    assert_eq!(world.reads, [1]);
-    // The commit index of the last put was not on the disk: that one is no replay.
-    let events = world.trace.iter().filter(|line| line.starts_with("Events"));
+    assert_eq!(fixture.reads, [1]);
+    // The last put's commit index was not durable, so that put does not count as replay.
+    let events = fixture.trace.iter().filter(|line| line.starts_with("Events"));
     assert_eq!(events.count(), 1);
 }
 
 #[test]
 fn a_read_after_a_restart_waits_for_what_was_answered_before_it() {
-    let mut world = World::leading();
-    world.put("a", "1");
-    world.settle();
+    let mut fixture = World::leading();
+    fixture.put("a", "1");
+    fixture.settle();
     // The commit index of the put is not on the disk; the put is.
-    let mut world = world.crash(1);
-    let end = world.core.replay().expect("entries to replay").end;
+    let mut fixture = fixture.crash(1);
+    let end = fixture.core.replay().expect("entries to replay").end;
     assert_eq!(end, LogIndex(2));
-    world.core.input(Input::Read(ReadToken(1)));
-    world.run();
-    assert_eq!(world.reads, [0; 0], "the term has committed nothing yet");
-    assert_eq!(world.value("a"), None);
-    world.settle();
-    assert_eq!(world.reads, [1]);
-    assert_eq!(world.value("a").as_deref(), Some("1"));
+    fixture.core.input(Input::Read(ReadToken(1)));
+    fixture.run();
+    assert_eq!(fixture.reads, [0; 0], "the term has committed nothing yet");
+    assert_eq!(fixture.value("a"), None);
+    fixture.settle();
+    assert_eq!(fixture.reads, [1]);
+    assert_eq!(fixture.value("a").as_deref(), Some("1"));
 }
 
 #[test]
 fn a_birth_that_was_cut_short_is_begun_again() {
-    let mut world = World::unborn();
-    world.run();
-    assert_eq!(world.jobs.len(), 1);
-    let mut world = world.crash(1);
-    world.settle();
-    assert_eq!(world.core.status().applied, LogIndex(2));
-    world.put("a", "1");
-    world.settle();
-    assert_eq!(world.replies.len(), 1);
+    let mut fixture = World::unborn();
+    fixture.run();
+    assert_eq!(fixture.jobs.len(), 1);
+    let mut fixture = fixture.crash(1);
+    fixture.settle();
+    assert_eq!(fixture.core.status().applied, LogIndex(2));
+    fixture.put("a", "1");
+    fixture.settle();
+    assert_eq!(fixture.replies.len(), 1);
 }
 
 #[test]
 fn flush_writes_down_the_commit_index() {
-    let mut world = World::leading();
-    world.put("a", "1");
-    world.settle();
-    world.core.input(Input::Flush);
-    world.settle();
-    let world = world.crash(1);
+    let mut fixture = World::leading();
+    fixture.put("a", "1");
+    fixture.settle();
+    fixture.core.input(Input::Flush);
+    fixture.settle();
+    let fixture = fixture.crash(1);
     assert_eq!(
-        world.core.replay().map(|replay| replay.end),
+        fixture.core.replay().map(|replay| replay.end),
         Some(LogIndex(3))
     );
 }
 
 #[test]
 fn a_lease_that_ends_takes_its_keys_along() {
-    let mut world = World::leading();
-    world.propose(Payload::LeaseGrant(LeaseGrantRequest { id: 5, ttl: 2 }));
-    world.put_with_lease("a", "1", 5);
-    world.settle();
+    let mut fixture = World::leading();
+    fixture.propose(Payload::LeaseGrant(LeaseGrantRequest { id: 5, ttl: 2 }));
+    fixture.put_with_lease("a", "1", 5);
+    fixture.settle();
     let (token, id) = (lease::Token(1), LeaseId(5));
-    world.core.input(Input::KeepAlive { token, id });
-    world.run();
+    fixture.core.input(Input::KeepAlive { token, id });
+    fixture.run();
     let alive = lease::Output::KeptAlive {
         token,
         id,
         ttl_seconds: 2,
     };
-    assert_eq!(world.lease_answers, [alive]);
-    world.now = world.core.deadline().expect("a lease counts down");
-    assert!(world.now >= Moment(Duration::from_secs(2)));
-    world.settle();
-    assert_eq!(world.value("a"), None);
-    assert_eq!(world.core.leases().list(), []);
+    assert_eq!(fixture.lease_answers, [alive]);
+    fixture.now = fixture.core.deadline().expect("the lease has a deadline");
+    assert!(fixture.now >= Moment(Duration::from_secs(2)));
+    fixture.settle();
+    assert_eq!(fixture.value("a"), None);
+    assert_eq!(fixture.core.leases().list(), []);
 }
 
 #[test]
 fn a_lease_lives_on_through_a_restart() {
-    let mut world = World::leading();
-    world.propose(Payload::LeaseGrant(LeaseGrantRequest { id: 5, ttl: 2 }));
-    world.settle();
-    let mut world = world.crash(1);
-    world.settle();
-    assert_eq!(world.core.leases().list(), [LeaseId(5)]);
+    let mut fixture = World::leading();
+    fixture.propose(Payload::LeaseGrant(LeaseGrantRequest { id: 5, ttl: 2 }));
+    fixture.settle();
+    let mut fixture = fixture.crash(1);
+    fixture.settle();
+    assert_eq!(fixture.core.leases().list(), [LeaseId(5)]);
     let (token, id) = (lease::Token(1), LeaseId(5));
-    world.core.input(Input::KeepAlive { token, id });
-    world.run();
-    assert_eq!(world.lease_answers.len(), 1);
+    fixture.core.input(Input::KeepAlive { token, id });
+    fixture.run();
+    assert_eq!(fixture.lease_answers.len(), 1);
 }
 
-/// Seconds that a lease of 1,000 has left for the next leader, 700 after it was granted.
-fn left_for_the_next_leader(write_rests: bool) -> i64 {
-    let mut world = World::leading();
-    if write_rests {
-        world.core.lease.write_rests(Duration::from_secs(300));
+/// For a 1,000 s lease whose leader changes after 700 s.
+fn left_for_the_next_leader(checkpoint_ttls: bool) -> i64 {
+    let mut fixture = World::leading();
+    if checkpoint_ttls {
+        fixture.core.lease.write_rests(Duration::from_secs(300));
     }
     let grant = LeaseGrantRequest { id: 5, ttl: 1_000 };
-    world.propose(Payload::LeaseGrant(grant));
-    world.settle();
+    fixture.propose(Payload::LeaseGrant(grant));
+    fixture.settle();
     for second in 1..=700 {
-        world.now = Moment(Duration::from_secs(second));
-        world.settle();
+        fixture.now = Moment(Duration::from_secs(second));
+        fixture.settle();
     }
-    // Who leads next counts from its own clock, which begins anew here.
-    let mut world = world.crash(1);
-    world.settle();
+    // The next leader uses its own clock, which restarts here.
+    let mut fixture = fixture.crash(1);
+    fixture.settle();
     let (token, id) = (lease::Token(1), LeaseId(5));
-    world.core.input(Input::TimeToLive { token, id });
-    world.settle();
-    let Some(lease::Output::TimeToLive { ttl_seconds, .. }) = world.lease_answers.pop() else {
-        panic!("an answer");
+    fixture.core.input(Input::TimeToLive { token, id });
+    fixture.settle();
+    let Some(lease::Output::TimeToLive { ttl_seconds, .. }) = fixture.lease_answers.pop() else {
+        panic!("expected a TimeToLive response");
     };
     ttl_seconds
 }
 
 #[test]
 fn the_rest_of_a_long_lease_survives_a_change_of_the_leader() {
-    // The last rest was written after 600 s. A promotion adds an election time-out, of 1 s.
+    // The TTL was last checkpointed at 600 s, and a new leader adds one election timeout (1 s).
     let left = left_for_the_next_leader(true);
     assert!((400..=401).contains(&left), "{left} s");
     let left = left_for_the_next_leader(false);
     assert!((1_000..=1_001).contains(&left), "{left} s");
 }
 
+/// Also guards against busy polling between steps: a pending compaction must not set the foreground deadline.
 #[test]
 fn compaction_goes_on_in_the_background() {
-    let mut world = World::leading();
+    let mut fixture = World::leading();
     for _ in 0..3 * COMPACT_STEP_RECORDS {
-        world.put("a", "1");
+        fixture.put("a", "1");
     }
-    world.settle();
-    let revision = world.view.keys.current_revision();
-    let id = world.propose(Payload::Compaction(CompactionRequest {
+    fixture.settle();
+    let revision = fixture.view.keys.current_revision();
+    let id = fixture.propose(Payload::Compaction(CompactionRequest {
         revision,
         physical: true,
     }));
-    world.run();
-    world.disk_turn();
+    fixture.run();
+    fixture.disk_turn();
     assert!(
-        !world.replies.contains_key(&id),
+        !fixture.replies.contains_key(&id),
         "records are left to be removed"
     );
-    assert_eq!(world.core.deadline(), Some(Moment::default()));
+    assert_eq!(fixture.core.deadline(), Some(Moment::default()));
     assert_eq!(
-        world.core.foreground_deadline(),
+        fixture.core.foreground_deadline(),
         None,
         "a shell may pause between two steps"
     );
-    let before = world.core.apply().compaction_pending();
-    world.put("b", "1");
-    world.settle();
-    assert_eq!((before, world.core.deadline()), (true, None));
+    let before = fixture.core.apply().compaction_pending();
+    fixture.put("b", "1");
+    fixture.settle();
+    assert_eq!((before, fixture.core.deadline()), (true, None));
     assert!(matches!(
-        world.replies[&id],
+        fixture.replies[&id],
         Ok(Response::Compaction { .. })
     ));
 }
@@ -569,22 +564,22 @@ fn compaction_goes_on_in_the_background() {
 #[test]
 fn a_compaction_takes_steps_of_the_size_it_is_told() {
     let runs = |records_max: usize| {
-        let mut world = World::leading();
-        world.core.set_compact_step(records_max);
+        let mut fixture = World::leading();
+        fixture.core.set_compact_step(records_max);
         for _ in 0..12 {
-            world.put("a", "1");
+            fixture.put("a", "1");
         }
-        world.settle();
-        let revision = world.view.keys.current_revision();
-        world.propose(Payload::Compaction(CompactionRequest {
+        fixture.settle();
+        let revision = fixture.view.keys.current_revision();
+        fixture.propose(Payload::Compaction(CompactionRequest {
             revision,
             physical: false,
         }));
-        world.run();
-        world.disk_turn();
+        fixture.run();
+        fixture.disk_turn();
         let mut runs = 0;
-        while world.core.apply().compaction_pending() {
-            world.run();
+        while fixture.core.apply().compaction_pending() {
+            fixture.run();
             runs += 1;
         }
         runs
@@ -596,46 +591,46 @@ fn a_compaction_takes_steps_of_the_size_it_is_told() {
 
 #[test]
 fn too_many_requests_are_refused_with_etcds_error() {
-    let mut world = World::leading();
+    let mut fixture = World::leading();
     for _ in 0..=consensus::PENDING_APPLY_ENTRIES_MAX + 1 {
-        world.put("a", "1");
+        fixture.put("a", "1");
     }
     // Committed, but apply is never stepped.
-    while world.core.status().committed.0 < 5000 {
-        world.core.step(Machine::Consensus, world.now);
-        world.core.step(Machine::Log, world.now);
-        world.collect();
-        if let Some(job) = world.jobs.pop_front() {
-            world.executor.run(&job).expect("the disk works");
-            world.core.input(Input::JobDone(job.id));
+    while fixture.core.status().committed.0 < 5000 {
+        fixture.core.step(Machine::Consensus, fixture.now);
+        fixture.core.step(Machine::Log, fixture.now);
+        fixture.collect();
+        if let Some(job) = fixture.jobs.pop_front() {
+            fixture.executor.run(&job).expect("the disk works");
+            fixture.core.input(Input::JobDone(job.id));
         }
     }
-    let id = world.put("a", "late");
-    world.settle();
-    assert_eq!(world.replies[&id], Err(RequestError::TooManyRequests));
-    assert_eq!(world.stopped, None);
+    let id = fixture.put("a", "late");
+    fixture.settle();
+    assert_eq!(fixture.replies[&id], Err(RequestError::TooManyRequests));
+    assert_eq!(fixture.stopped, None);
 }
 
 #[test]
 fn an_entry_that_cannot_be_stops_the_member() {
-    let mut world = World::leading();
+    let mut fixture = World::leading();
     let data = Bytes::from_static(b"\xff");
-    world.core.input(Input::Propose(vec![Proposal {
+    fixture.core.input(Input::Propose(vec![Proposal {
         id: RequestId(1),
         data,
     }]));
-    world.settle();
+    fixture.settle();
     assert!(
-        world
+        fixture
             .stopped
             .as_ref()
             .is_some_and(|reason| reason.starts_with("log entry 3"))
     );
 }
 
-/// Steps machines in an order drawn from `seed`, with puts, reads, ticks and disk turns between.
+/// Steps the state machines in random order, interleaved with puts, reads, ticks and WAL writes.
 fn random_walk(seed: u64) -> World {
-    let mut world = World::leading();
+    let mut fixture = World::leading();
     let mut state = seed;
     let mut draw = |below: u64| {
         state = state
@@ -646,45 +641,45 @@ fn random_walk(seed: u64) -> World {
     for step in 0..2000 {
         match draw(10) {
             0 => {
-                world.put(&format!("key{}", draw(20)), &step.to_string());
+                fixture.put(&format!("key{}", draw(20)), &step.to_string());
             }
-            1 => world.core.input(Input::Read(ReadToken(step))),
-            2 => world.core.input(Input::Tick),
+            1 => fixture.core.input(Input::Read(ReadToken(step))),
+            2 => fixture.core.input(Input::Tick),
             3 => {
-                if let Some(job) = world.jobs.pop_front() {
-                    world.executor.run(&job).expect("the disk works");
-                    world.core.input(Input::JobDone(job.id));
+                if let Some(job) = fixture.jobs.pop_front() {
+                    fixture.executor.run(&job).expect("the disk works");
+                    fixture.core.input(Input::JobDone(job.id));
                 }
             }
             _ => {
                 let machine = Machine::ALL[draw(Machine::ALL.len() as u64) as usize];
-                world.core.step(machine, world.now);
+                fixture.core.step(machine, fixture.now);
             }
         }
-        world.collect();
+        fixture.collect();
     }
-    world.settle();
-    world
+    fixture.settle();
+    fixture
 }
 
 #[test]
 fn any_order_of_steps_ends_and_answers_everything_once() {
     for seed in 0..8 {
-        let world = random_walk(seed);
-        let asked = world.next_request - (1 << 48);
-        assert_eq!(world.replies.len() as u64, asked, "seed {seed}");
-        let mut reads = world.reads.clone();
+        let fixture = random_walk(seed);
+        let proposed = fixture.next_request - (1 << 48);
+        assert_eq!(fixture.replies.len() as u64, proposed, "seed {seed}");
+        let mut reads = fixture.reads.clone();
         reads.sort_unstable();
         reads.dedup();
         assert_eq!(
             reads.len(),
-            world.reads.len(),
+            fixture.reads.len(),
             "seed {seed}: a read is answered once"
         );
-        let records = world.records();
-        let mut world = world.crash(1);
-        world.settle();
-        assert_eq!(world.records(), records, "seed {seed}");
+        let records = fixture.records();
+        let mut fixture = fixture.crash(1);
+        fixture.settle();
+        assert_eq!(fixture.records(), records, "seed {seed}");
     }
 }
 

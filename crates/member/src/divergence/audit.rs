@@ -1,7 +1,8 @@
-//! Compares a member's trail with those of its peers.
+//! Compares a member's entry digests with those of its peers.
 //!
-//! The shell calls [`Audit::begin_round`], sends the questions, passes each answer to [`Audit::answer`] until that has no
-//! further question, and then acts on [`Audit::end_round`]. Any question may stay unanswered.
+//! The shell calls [`Audit::begin_round`], sends the requests, passes each response to [`Audit::answer`]
+//! until it returns no follow-up request, and then acts on [`Audit::end_round`]. Any request may go
+//! unanswered.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,22 +22,22 @@ const HASH_DELAY: Duration = Duration::from_secs(1);
 /// Minimum interval between two votes by HashKV, which reads the whole store on every member.
 const HASH_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Entries in one question. The oldest part of a full trail is left out, since it is gone when the answer arrives.
+/// Leaves out the oldest part of a full history, which would be evicted before the response arrives.
 const QUESTION_ENTRIES_MAX: u64 = TRAIL_ENTRIES_MAX as u64 / 4 * 3;
 
-/// A peer's answer to a question about a span.
+/// A peer's response to a digest request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// The digest of the part of the span that the peer has.
     Digest(SpanDigest),
-    /// The peer knows that it has diverged, so its earlier answers no longer count.
+    /// The peer knows that it has diverged, so its earlier responses are void.
     Diverged,
 }
 
 /// The outcome of a round in which members differ at an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
-    /// The majority has another digest than this member.
+    /// The majority's digest differs from this member's.
     Outvoted,
     /// This member is in the majority, and these peers are not. They find that out themselves.
     PeersOutvoted(Vec<MemberId>),
@@ -52,7 +53,8 @@ pub enum Finding {
 pub struct Dispute {
     /// The entry.
     pub index: LogIndex,
-    /// The state sum of each member that has reported one. Kept here because trails may move past the entry.
+    /// The state checksum reported by each member. Copied here because the entry may be evicted from the
+    /// histories.
     pub digests: BTreeMap<MemberId, u32>,
     log_sum: u32,
     /// The end of the round that found it.
@@ -73,7 +75,7 @@ struct Progress {
 #[derive(Debug)]
 pub struct Audit {
     local: MemberId,
-    /// The origin of the trail that `dispute` is about.
+    /// The origin of the digest history that `dispute` refers to.
     origin: LogIndex,
     peers: BTreeMap<MemberId, Progress>,
     dispute: Option<Dispute>,
@@ -99,36 +101,36 @@ impl Audit {
         self.verified
     }
 
-    /// Returns the first question for each peer. An idle cluster has none.
-    pub fn begin_round(&mut self, trail: &Trail, roster: &Roster) -> Vec<(MemberId, EntrySpan)> {
-        self.follow(trail);
-        self.peers.retain(|id, _| roster.member(*id).is_some());
+    /// Returns the first span to request from each peer. An idle cluster has none.
+    pub fn begin_round(&mut self, history: &Trail, membership: &Roster) -> Vec<(MemberId, EntrySpan)> {
+        self.follow(history);
+        self.peers.retain(|id, _| membership.member(*id).is_some());
         let disputed = self.dispute.as_ref().map(|it| EntrySpan::single(it.index));
-        let last = trail.last();
+        let last = history.last();
         let too_old = last.0.saturating_sub(QUESTION_ENTRIES_MAX);
-        let mut questions = Vec::new();
-        for peer in roster.members().filter(|peer| peer.id() != self.local) {
+        let mut requests = Vec::new();
+        for peer in membership.members().filter(|peer| peer.id() != self.local) {
             let progress = self.peers.entry(peer.id()).or_default();
             let first = LogIndex(progress.checked.0.max(too_old) + 1);
-            let unchecked = trail.digest(EntrySpan { first, last });
+            let unchecked = history.digest(EntrySpan { first, last });
             progress.differs_by = None;
             progress.asked = disputed.or(unchecked.map(|digest| digest.span));
-            questions.extend(progress.asked.map(|span| (peer.id(), span)));
+            requests.extend(progress.asked.map(|span| (peer.id(), span)));
         }
-        questions
+        requests
     }
 
-    /// Takes a peer's answer, and returns the next question for that peer while a difference is being narrowed down.
-    pub fn answer(&mut self, trail: &Trail, peer: MemberId, answer: Answer) -> Option<EntrySpan> {
-        self.follow(trail);
+    /// Handles a peer's response. While bisecting, returns the next span to request from it.
+    pub fn answer(&mut self, history: &Trail, peer: MemberId, response: Answer) -> Option<EntrySpan> {
+        self.follow(history);
         let progress = self.peers.get_mut(&peer)?;
-        let asked = progress.asked.take()?;
-        let Answer::Digest(SpanDigest { span, sums: theirs }) = answer else {
-            progress.checked = trail.last();
+        let requested = progress.asked.take()?;
+        let Answer::Digest(SpanDigest { span, sums: theirs }) = response else {
+            progress.checked = history.last();
             self.dispute.as_mut()?.digests.remove(&peer);
             return None;
         };
-        if asked.intersection(span) != Some(span) {
+        if requested.intersection(span) != Some(span) {
             return None;
         }
         if let Some(dispute) = &mut self.dispute
@@ -138,7 +140,7 @@ impl Audit {
             dispute.digests.insert(peer, theirs.state);
             return None;
         }
-        let ours = trail.digest(span).filter(|ours| ours.span == span)?.sums;
+        let ours = history.digest(span).filter(|ours| ours.span == span)?.sums;
         if ours.log != theirs.log {
             // The peer was restored or forced into a new cluster, and has kept its IDs.
             progress.checked = span.last;
@@ -171,23 +173,23 @@ impl Audit {
     /// Counts the votes on the disputed entry, if there is one, and returns what the shell has to act on.
     pub fn end_round(
         &mut self,
-        trail: &Trail,
-        roster: &Roster,
+        history: &Trail,
+        membership: &Roster,
         now: Moment,
     ) -> Option<(Finding, Dispute)> {
-        self.follow(trail);
+        self.follow(history);
         let dispute = self.dispute.as_mut()?;
         let age = now.since(*dispute.since.get_or_insert(now));
         let dispute = dispute.clone();
-        let finding = match tally(roster, &dispute.digests) {
+        let finding = match tally(membership, &dispute.digests) {
             Tally::Majority { outvoted } if outvoted.contains(&self.local) => Finding::Outvoted,
             Tally::Majority { outvoted } if !outvoted.is_empty() => {
-                self.settle(trail);
+                self.settle(history);
                 Finding::PeersOutvoted(outvoted)
             }
-            // The peer that differed has given in or was removed.
+            // The differing peer has reported its own divergence or was removed.
             Tally::Majority { .. } | Tally::TooFew => {
-                self.settle(trail);
+                self.settle(history);
                 return None;
             }
             Tally::Split if age >= HASH_DELAY && now >= self.next_hashes => {
@@ -201,21 +203,21 @@ impl Audit {
     }
 
     /// Ends the dispute. Peers that differed are compared again from the next entry that is applied.
-    pub fn settle(&mut self, trail: &Trail) {
+    pub fn settle(&mut self, history: &Trail) {
         let Some(Dispute { digests, .. }) = self.dispute.take() else {
             return;
         };
         let ours = digests.get(&self.local);
         for (peer, progress) in &mut self.peers {
             if digests.get(peer).is_some_and(|theirs| Some(theirs) != ours) {
-                progress.checked = trail.last();
+                progress.checked = history.last();
             }
         }
     }
 
     /// Drops a dispute about a state that a snapshot has replaced.
-    fn follow(&mut self, trail: &Trail) {
-        if std::mem::replace(&mut self.origin, trail.origin()) != trail.origin() {
+    fn follow(&mut self, history: &Trail) {
+        if std::mem::replace(&mut self.origin, history.origin()) != history.origin() {
             self.dispute = None;
         }
     }

@@ -1,8 +1,8 @@
 //! Finds the log entry at which members diverged, and the member that is wrong.
 //!
-//! Apply records a digest of each entry's result in a [`Trail`]. An [`Audit`] compares spans of the trail with the peers,
-//! bisects a span that differs, and lets the voters decide ([`tally`]). `docs/design/digest.md` explains what the digest
-//! covers, and why healthy members never differ.
+//! Apply records a digest of each entry's result in a [`Trail`]. The [`Audit`] compares spans of it with the
+//! peers, bisects a span that differs, and lets the voters decide ([`tally`]). `docs/design/digest.md`
+//! explains what the digest covers, and why healthy members never differ.
 
 mod audit;
 mod trail;

@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 
 use kvorum_proto::ids::LogIndex;
 
-/// Identifies the way digests are computed. Members compare digests only within one scheme, so it must be raised whenever
-/// a release computes another digest for any entry. Otherwise a rolling upgrade raises the CORRUPT alarm.
+/// The version of the digest algorithm. Members compare only digests of the same version. Increment it
+/// whenever any entry's digest changes, or a rolling upgrade raises the CORRUPT alarm.
 pub const DIGEST_SCHEME: u32 = 1;
 
-/// Entries in a trail, 8 bytes each. Older ones are dropped.
+/// Capacity of the digest history, at 8 bytes per entry.
 pub const TRAIL_ENTRIES_MAX: usize = 1 << 18;
 
 /// Consecutive log entries.
@@ -56,7 +56,8 @@ pub struct SpanDigest {
 
 /// The digests of the entries applied since the state was loaded, up to [`TRAIL_ENTRIES_MAX`].
 ///
-/// It stores running totals, so the digest of any span is one subtraction, and does not depend on where the trail began.
+/// Stores prefix sums, so the digest of any span is one subtraction and does not depend on where the history
+/// starts.
 #[derive(Debug, Default)]
 pub struct Trail {
     /// The applied index of the checkpoint or snapshot that the state was loaded from.
@@ -68,7 +69,7 @@ pub struct Trail {
 }
 
 impl Trail {
-    /// An empty trail for a state that was loaded at this applied index.
+    /// Creates an empty history for a state loaded at this applied index.
     pub(crate) fn new(origin: LogIndex) -> Self {
         Self {
             origin,
@@ -92,7 +93,7 @@ impl Trail {
         });
     }
 
-    /// The digest of the part of `wanted` that is in the trail, or `None` if no part is.
+    /// The digest of the retained part of `wanted`, if any.
     pub fn digest(&self, wanted: EntrySpan) -> Option<SpanDigest> {
         let span = wanted.intersection(EntrySpan {
             first: LogIndex(self.base.0 + 1),

@@ -22,20 +22,20 @@ pub enum Tally {
 
 /// Counts the values that members reported. A majority is one of *all* voters, including those that reported nothing:
 /// two of five members may share a bug. Values of removed members are ignored.
-pub fn tally<T: Eq>(roster: &Roster, values: &BTreeMap<MemberId, T>) -> Tally {
+pub fn tally<T: Eq>(membership: &Roster, values: &BTreeMap<MemberId, T>) -> Tally {
     let reported = || {
         values
             .iter()
-            .filter(|(id, _)| roster.member(**id).is_some())
+            .filter(|(id, _)| membership.member(**id).is_some())
     };
     let dissenters = |value: &T| -> Vec<MemberId> {
         let others = reported().filter(|(_, other)| *other != value);
         others.map(|(id, _)| *id).collect()
     };
     let has_majority = |value: &T| {
-        let voters = roster.voters();
+        let voters = membership.voters();
         let votes = voters.filter(|voter| values.get(&voter.id()) == Some(value));
-        votes.count() > roster.voters().count() / 2
+        votes.count() > membership.voters().count() / 2
     };
     if let Some((_, value)) = reported().find(|(_, value)| has_majority(value)) {
         let outvoted = dissenters(value);

@@ -1,37 +1,29 @@
-//! The leader's half: when each lease ends.
+//! Lease expiry, which runs only on the leader.
 //!
-//! Theory. A lease ends at `now + lifetime` of its grant or last keep-alive. Every
-//! [`CHECK_INTERVAL`] the ended leases are picked in order of their ends, at most
-//! [`PICKED_PER_CHECK_MAX`] of them, and their revokes are asked for, at most
-//! [`REVOKES_IN_FLIGHT_MAX`] at a time. A lease is gone when its revoke has been applied, not
-//! before; a revoke that is not seen applied within [`REVOKE_RETRY`] is asked for again.
+//! A lease expires one TTL after its grant or last keep-alive. Every [`CHECK_INTERVAL`], up to
+//! [`PICKED_PER_CHECK_MAX`] expired leases are collected and their revokes proposed, at most
+//! [`REVOKES_IN_FLIGHT_MAX`] at a time. A lease exists until its revoke is applied; the proposal is retried
+//! after [`REVOKE_RETRY`].
 //!
-//! A keep-alive of a lease that has ended is never granted, because its revoke may already stand
-//! in the log: the answer waits until the lease is gone and says so with a lifetime of 0. For the
-//! same reason `Promoted` must come only when the first entry of the leader's own term has been
-//! applied: whatever an earlier leader asked for is then decided.
+//! An expired lease is never renewed, because its revoke may already be in the log. The keep-alive waits for
+//! the revoke and gets a TTL of 0. For the same reason, `Promoted` must wait until the leader has applied an
+//! entry of its own term, which resolves the previous leader's proposals.
 //!
-//! A member may believe that it leads when it leads no longer: it was cut off, or stood still for a
-//! while. What it promised then, the true leader would not keep. So a keep-alive first asks a quorum
-//! whether this member leads, and when that is confirmed, the lease is renewed as of the moment at
-//! which the keep-alive came: whoever leads later was elected after it, and gives the lease its
-//! whole lifetime from then on. In the same way a revoke is proposed by this leader in this term or
-//! not at all.
+//! A partitioned or paused leader may be deposed without knowing it. So a keep-alive first confirms
+//! leadership with a quorum, then renews the lease as of its arrival time: any newer leader was elected later
+//! and grants a full TTL from then. Likewise, revokes are appended in the leader's own term or dropped.
 //!
-//! A lease with a written-down rest of its lifetime (a checkpoint) cannot simply be renewed: the
-//! next leader would start from the old rest and end it early. The rest is first cleared through
-//! the log, and the answer waits for that.
+//! A lease with a checkpointed remaining TTL is renewed only after the checkpoint is cleared through the log.
+//! Otherwise the next leader would start from the old value and expire the lease early.
 //!
-//! Rests are written down where that is asked for ([`Deadlines::write_rests`]): without it each change of
-//! the leader gives every lease its whole lifetime, and one of hours may never end. A lease whose rest may
-//! be on its way into the log is renewed like one whose rest is written. To tell the two apart by what is
-//! applied, no rest is written while a clearing is under way, so a clearing that is applied was asked for
-//! after all rests. Who grants an id again before its revoke is answered may see the new lease begin with
-//! a rest of the old one, as with etcd.
+//! Checkpointing is optional ([`Deadlines::write_rests`]). Without it every leader change resets all TTLs, so
+//! a long lease may never expire. An in-flight checkpoint is treated like an applied one. None is proposed
+//! while a clear is in flight, so an applied clear always follows all checkpoints. As in etcd, a lease ID
+//! that is reused before its revoke is acknowledged may inherit the old remaining TTL.
 //!
-//! Example, lifetime 2 s: granted at 10.0, kept alive at 11.5, so its end is 13.5. The check at
-//! 14.0 finds it and asks for the revoke. A keep-alive at 13.7 waits; at 14.1 the revoke is
-//! applied and the keep-alive is answered with 0.
+//! Example with a TTL of 2 s: granted at 10.0 and renewed at 11.5, the lease expires at 13.5. A keep-alive at
+//! 13.7 waits. The check at 14.0 proposes the revoke, which is applied at 14.1, and the keep-alive gets a TTL
+//! of 0.
 //!
 //! Source: etcd v3.7.1 server/lease/lessor.go (Promote, Renew, revokeExpiredLeases),
 //! server/etcdserver/server.go (revokeExpiredLeases).
@@ -44,38 +36,37 @@ use kvorum_proto::ids::{LeaseId, Moment};
 use super::messages::{Input, Output, Restored, Round, Token};
 use super::ttl_seconds_min;
 
-/// How often ended leases are looked for.
+/// Interval between checks for expired leases.
 pub const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// How many ended leases one check picks at most; the rest wait for the next one. Twelve times what etcd picks: of
-/// 100,000 leases that end together the last is gone within 10 s.
+/// Maximum number of leases expired per check. Twelve times etcd's limit, so 100,000 leases that expire
+/// together are revoked within 10 s.
 pub const PICKED_PER_CHECK_MAX: usize = 6_000;
-/// How many revokes are under way at a time; more picked leases wait for their turn. A batch of so many is applied in
-/// well under a millisecond, so requests that come meanwhile hardly wait.
+/// Maximum number of in-flight revokes. Such a batch applies in well under a millisecond, so it barely delays
+/// other requests.
 pub const REVOKES_IN_FLIGHT_MAX: usize = 64;
-/// After how long a revoke, or the clearing of a checkpoint, is asked for again.
+/// Retry interval for revokes and checkpoint clears.
 pub const REVOKE_RETRY: Duration = Duration::from_secs(3);
-/// How many rests go into one entry of the log at most.
+/// Maximum number of lease checkpoints per log entry.
 /// Source: etcd v3.7.1 server/lease/lessor.go, `maxLeaseCheckpointBatchSize`.
 const RESTS_PER_ENTRY_MAX: usize = 1_000;
-/// From how many leases on a new leader spreads their ends.
+/// With at least this many leases, a new leader spreads out their expiry times.
 const SPREAD_LEASES_MIN: usize = 1_000;
-/// How many leases a new leader lets end in one second, when it spreads.
+/// Maximum expiries per second after spreading.
 const SPREAD_PER_SECOND_MAX: usize = 750;
 
-/// What the leader knows about one lease.
 #[derive(Clone, Copy, Debug)]
 struct Lease {
     ttl_seconds: i64,
     remaining_seconds: i64,
-    /// When it ends; [`NEVER`] on a member that does not lead.
+    /// [`NEVER`] unless this member is the leader.
     end: Moment,
-    /// When the clearing of its checkpoint was last asked for, while that is awaited.
+    /// When the pending checkpoint clear was last proposed.
     clearing: Option<Moment>,
-    /// When its rest is written down next; [`NEVER`] if not.
+    /// [`NEVER`] if none is scheduled.
     due: Moment,
-    /// Its rest was written down by this leader, and that may not be applied yet.
+    /// This leader has proposed a checkpoint, which may not be applied yet.
     written: bool,
-    /// Clearings asked for by this leader and not seen applied.
+    /// Checkpoint clears that this leader has proposed but not yet applied.
     clears: u32,
 }
 
@@ -92,16 +83,16 @@ impl Lease {
         }
     }
 
-    /// What a leader that comes to the lead would count down, in seconds.
+    /// The TTL that a new leader would start from.
     fn rest_seconds(&self) -> i64 {
         match self.remaining_seconds {
             0 => self.ttl_seconds,
-            rest => rest,
+            remaining => remaining,
         }
     }
 }
 
-/// A keep-alive that waits until it is known who leads.
+/// A keep-alive that waits for a quorum to confirm leadership.
 #[derive(Clone, Copy, Debug)]
 struct KeepAlive {
     round: Round,
@@ -110,26 +101,28 @@ struct KeepAlive {
     id: LeaseId,
 }
 
-/// What became of leases since the start, for the metrics. All only grow.
+/// Monotonic lease counters for the metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Leases granted.
     pub granted: u64,
-    /// Leases ended, by whomever.
+    /// Leases revoked for any reason.
     pub revoked: u64,
-    /// Revokes asked for because a lease had ended; one that is asked for again counts again.
+    /// Revokes proposed for expired leases, including retries.
     pub expired: u64,
 }
 
-/// The end of a lease that nobody counts down.
 const NEVER: Moment = Moment(Duration::MAX);
 
-/// The ends of all leases.
+/// Tracks when each lease expires.
 ///
-/// Invariants: a lease is in exactly one of `ends` (with its end), `picked` and `in_flight`; what
-/// is in the last two has ended; `waiting` and `waits_for` mirror each other and name existing
-/// leases; `due` holds each lease that has a time to be written down; off the lead only `ends` has
-/// members.
+/// Invariants:
+///
+/// - Each lease is in exactly one of `expiries`, `expired` and `in_flight`; the last two hold only expired
+///   leases.
+/// - `waiting` and `waits_for` mirror each other and refer to existing leases.
+/// - `checkpoint_schedule` has every lease with a `next_checkpoint`.
+/// - On a non-leader, all of these are empty except `expiries`.
 #[derive(Debug)]
 pub struct Deadlines {
     election_timeout: Duration,
@@ -137,29 +130,27 @@ pub struct Deadlines {
     leases: BTreeMap<LeaseId, Lease>,
     ends: BTreeSet<(Moment, LeaseId)>,
     picked: VecDeque<LeaseId>,
-    /// When each revoke was asked for.
+    /// When each revoke was proposed.
     in_flight: BTreeMap<LeaseId, Moment>,
     /// Leases whose checkpoint is being cleared.
     clearing: BTreeSet<LeaseId>,
-    /// Keep-alives that came at a moment and wait for a confirmation, oldest first.
+    /// Keep-alives that wait for leadership confirmation, oldest first.
     unconfirmed: VecDeque<KeepAlive>,
     last_round: Round,
-    /// Keep-alives that wait for the lease to be gone or its checkpoint to be cleared. At most
-    /// one of each stream.
+    /// Keep-alives that wait for a revoke or a checkpoint clear. At most one per stream.
     waiting: BTreeSet<(LeaseId, Token)>,
     waits_for: BTreeMap<Token, LeaseId>,
     last_check: Option<Moment>,
-    /// How often rests are written down; none for never.
+    /// `None` disables checkpoints.
     rests_every: Option<Duration>,
-    /// When which rest is written down next.
     due: BTreeSet<(Moment, LeaseId)>,
     counts: Counts,
     outputs: VecDeque<Output>,
 }
 
 impl Deadlines {
-    /// Without leases and off the lead. A new leader adds `election_timeout` to every lease. A
-    /// lease counts down at least [`ttl_seconds_min`] seconds, whatever its grant says.
+    /// Starts as a non-leader without leases. A new leader extends every lease by `election_timeout`, and
+    /// TTLs are raised to at least [`ttl_seconds_min`].
     pub fn new(election_timeout: Duration) -> Self {
         Self {
             election_timeout,
@@ -181,13 +172,12 @@ impl Deadlines {
         }
     }
 
-    /// From the next promotion on, has the rest of each lease that lasts longer than `interval` written
-    /// down that often.
+    /// From the next promotion on, checkpoints the remaining TTL of longer leases every `interval`.
     pub fn write_rests(&mut self, interval: Duration) {
         self.rests_every = Some(interval);
     }
 
-    /// Takes one input.
+    /// Handles one input.
     pub fn input(&mut self, now: Moment, input: Input) {
         match input {
             Input::Granted { id, ttl_seconds } => self.granted(now, id, ttl_seconds),
@@ -220,7 +210,7 @@ impl Deadlines {
         self.outputs.pop_front()
     }
 
-    /// When the next tick has something to do; none when only other inputs bring work.
+    /// When the next [`Input::Tick`] is needed, if ever.
     pub fn next_deadline(&self) -> Option<Moment> {
         if !self.is_primary {
             return None;
@@ -233,26 +223,26 @@ impl Deadlines {
             .in_flight
             .values()
             .min()
-            .map(|asked| *asked + REVOKE_RETRY);
+            .map(|proposed| *proposed + REVOKE_RETRY);
         let clear = self
             .clearing
             .iter()
             .filter_map(|id| self.leases[id].clearing)
             .min();
-        let clear = clear.map(|asked| asked + REVOKE_RETRY);
-        let rest = self.due.first().map(|(due, _)| *due);
-        [check, revoke, clear, rest].into_iter().flatten().min()
+        let clear = clear.map(|proposed| proposed + REVOKE_RETRY);
+        let checkpoint = self.due.first().map(|(due, _)| *due);
+        [check, revoke, clear, checkpoint].into_iter().flatten().min()
     }
 
-    /// All leases, those that end first in front; by id on a member that does not lead.
+    /// All leases in expiry order; by ID on a non-leader.
     pub fn list(&self) -> Vec<LeaseId> {
-        let ended = self.picked.iter().chain(self.in_flight.keys());
-        let mut ended: Vec<_> = ended.map(|id| (self.leases[id].end, *id)).collect();
-        ended.sort_unstable();
-        ended.iter().chain(&self.ends).map(|(_, id)| *id).collect()
+        let expired = self.picked.iter().chain(self.in_flight.keys());
+        let mut expired: Vec<_> = expired.map(|id| (self.leases[id].end, *id)).collect();
+        expired.sort_unstable();
+        expired.iter().chain(&self.ends).map(|(_, id)| *id).collect()
     }
 
-    /// What became of leases since the start, the replay of the log included.
+    /// Counters since startup, including the log replay.
     pub fn counts(&self) -> Counts {
         self.counts
     }
@@ -260,40 +250,40 @@ impl Deadlines {
     /// Panics when an invariant of this type is broken.
     pub fn check_invariants(&self) {
         let places = self.ends.len() + self.picked.len() + self.in_flight.len();
-        assert_eq!(places, self.leases.len(), "a lease is in exactly one place");
+        assert_eq!(places, self.leases.len(), "each lease must be in exactly one queue");
         let kept = |(end, id): &(Moment, LeaseId)| self.leases[id].end == *end;
         assert!(
             self.ends.iter().all(kept),
-            "ends holds the end of the lease"
+            "expiry index is out of date"
         );
         let mut ended = self.picked.iter().chain(self.in_flight.keys());
         assert!(
             ended.all(|id| self.leases.contains_key(id)),
-            "what has ended still exists"
+            "an expired lease is missing"
         );
         assert!(
             self.in_flight.len() <= REVOKES_IN_FLIGHT_MAX,
-            "revokes in flight are bounded"
+            "too many revokes in flight"
         );
         assert_eq!(
             self.waiting.len(),
             self.waits_for.len(),
-            "who waits is listed both ways"
+            "keep-alive indexes are out of sync"
         );
         let known = |(id, token): &(LeaseId, Token)| {
             self.leases.contains_key(id) && self.waits_for.get(token) == Some(id)
         };
         assert!(
             self.waiting.iter().all(known),
-            "keep-alives wait for existing leases"
+            "a keep-alive waits for a missing lease"
         );
         let is_due = |(due, id): &(Moment, LeaseId)| {
             self.leases.get(id).is_some_and(|lease| lease.due == *due)
         };
-        assert!(self.due.iter().all(is_due), "a rest is due once");
+        assert!(self.due.iter().all(is_due), "checkpoint schedule is out of date");
         let idle = self.picked.is_empty() && self.in_flight.is_empty() && self.waiting.is_empty();
         let idle = idle && self.due.is_empty();
-        assert!(self.is_primary || idle, "off the lead nothing is counted");
+        assert!(self.is_primary || idle, "a non-leader has pending lease work");
     }
 
     #[cfg(test)]
@@ -303,10 +293,10 @@ impl Deadlines {
 
     fn granted(&mut self, now: Moment, id: LeaseId, ttl_seconds: i64) {
         self.counts.granted += 1;
-        let whole = self.whole(ttl_seconds);
-        let end = if self.is_primary { now + whole } else { NEVER };
+        let ttl = self.whole(ttl_seconds);
+        let end = if self.is_primary { now + ttl } else { NEVER };
         let old = self.leases.insert(id, Lease::new(ttl_seconds, 0, end));
-        assert!(old.is_none(), "a lease is granted once");
+        assert!(old.is_none(), "lease was granted twice");
         self.ends.insert((end, id));
         if self.is_primary {
             self.schedule(now, id);
@@ -355,34 +345,34 @@ impl Deadlines {
 
     fn promoted(&mut self, now: Moment) {
         if self.is_primary {
-            // A new term: who waited on the old one asks again.
+            // A new term: fail the old term's keep-alives so that they are retried.
             self.demoted();
         }
         self.is_primary = true;
-        let mut ends: Vec<_> = self
+        let mut expiries: Vec<_> = self
             .leases
             .iter()
             .map(|(id, lease)| {
-                let rest = match lease.remaining_seconds {
+                let remaining = match lease.remaining_seconds {
                     0 => self.whole(lease.ttl_seconds),
-                    rest => seconds(rest),
+                    remaining => seconds(remaining),
                 };
-                (now + rest + self.election_timeout, *id)
+                (now + remaining + self.election_timeout, *id)
             })
             .collect();
-        ends.sort_unstable();
-        if ends.len() >= SPREAD_LEASES_MIN {
-            for later in SPREAD_PER_SECOND_MAX..ends.len() {
-                let earlier = ends[later - SPREAD_PER_SECOND_MAX].0;
-                ends[later].0 = ends[later].0.max(earlier + Duration::from_secs(1));
+        expiries.sort_unstable();
+        if expiries.len() >= SPREAD_LEASES_MIN {
+            for later in SPREAD_PER_SECOND_MAX..expiries.len() {
+                let earlier = expiries[later - SPREAD_PER_SECOND_MAX].0;
+                expiries[later].0 = expiries[later].0.max(earlier + Duration::from_secs(1));
             }
         }
-        for (end, id) in &ends {
+        for (end, id) in &expiries {
             if let Some(lease) = self.leases.get_mut(id) {
                 lease.end = *end;
             }
         }
-        self.ends = ends.into_iter().collect();
+        self.ends = expiries.into_iter().collect();
         self.picked.clear();
         self.in_flight.clear();
         self.last_check = None;
@@ -423,7 +413,7 @@ impl Deadlines {
         self.outputs.push_back(Output::Confirm(self.last_round));
     }
 
-    /// Confirms everything that was asked before as well.
+    /// Also confirms all earlier rounds.
     fn confirmed(&mut self, now: Moment, round: Round) {
         while let Some(keep_alive) = self.unconfirmed.pop_front_if(|it| it.round <= round) {
             self.keep_alive_confirmed(now, keep_alive);
@@ -438,7 +428,7 @@ impl Deadlines {
 
     fn keep_alive_confirmed(&mut self, now: Moment, keep_alive: KeepAlive) {
         let KeepAlive {
-            came, token, id, ..
+            came: arrived, token, id, ..
         } = keep_alive;
         let Some(lease) = self.leases.get_mut(&id) else {
             self.outputs.push_back(Output::KeptAlive {
@@ -454,7 +444,7 @@ impl Deadlines {
             return;
         }
         if lease.remaining_seconds == 0 && !lease.written {
-            self.renew(came, id);
+            self.renew(arrived, id);
         } else if lease.clearing.is_none() {
             lease.clearing = Some(now);
             lease.clears += 1;
@@ -492,13 +482,13 @@ impl Deadlines {
         {
             self.pick(now);
         }
-        let is_late = |asked: &Moment| now >= *asked + REVOKE_RETRY;
-        for (id, asked) in self
+        let is_late = |proposed: &Moment| now >= *proposed + REVOKE_RETRY;
+        for (id, proposed) in self
             .in_flight
             .iter_mut()
-            .filter(|(_, asked)| is_late(asked))
+            .filter(|(_, proposed)| is_late(proposed))
         {
-            *asked = now;
+            *proposed = now;
             self.counts.expired += 1;
             self.outputs.push_back(Output::Revoke(*id));
         }
@@ -516,7 +506,7 @@ impl Deadlines {
         self.write_down(now);
     }
 
-    /// Has the rest of a lease written down in time, if it lasts long enough.
+    /// Does nothing for a lease shorter than the interval.
     fn schedule(&mut self, now: Moment, id: LeaseId) {
         let (Some(interval), Some(lease)) = (self.rests_every, self.leases.get_mut(&id)) else {
             return;
@@ -528,13 +518,13 @@ impl Deadlines {
         }
     }
 
-    /// Writes down the rests that are due, one entry of the log at a time.
+    /// Proposes at most one log entry per call.
     fn write_down(&mut self, now: Moment) {
         let Some(interval) = self.rests_every else {
             return;
         };
-        let mut rests = Vec::new();
-        while rests.len() < RESTS_PER_ENTRY_MAX
+        let mut checkpoints = Vec::new();
+        while checkpoints.len() < RESTS_PER_ENTRY_MAX
             && let Some((due, id)) = self.due.first().copied()
             && due <= now
         {
@@ -551,19 +541,18 @@ impl Deadlines {
                 lease.due = now + interval;
                 self.due.insert((lease.due, id));
             }
-            // Rounded up: the next leader must not end it early.
-            let rest = i64::try_from(left.as_secs_f64().ceil() as u64).unwrap_or(i64::MAX);
-            if lease.clears == 0 && rest < lease.ttl_seconds {
+            // Round up, so that the next leader does not expire the lease early.
+            let remaining_ttl = i64::try_from(left.as_secs_f64().ceil() as u64).unwrap_or(i64::MAX);
+            if lease.clears == 0 && remaining_ttl < lease.ttl_seconds {
                 lease.written = true;
-                rests.push((id, rest));
+                checkpoints.push((id, remaining_ttl));
             }
         }
-        if !rests.is_empty() {
-            self.outputs.push_back(Output::WriteRests(rests));
+        if !checkpoints.is_empty() {
+            self.outputs.push_back(Output::WriteRests(checkpoints));
         }
     }
 
-    /// Takes the leases that have ended out of those that count down.
     fn pick(&mut self, now: Moment) {
         for _ in 0..PICKED_PER_CHECK_MAX {
             let Some((end, id)) = self.ends.first().copied() else {
@@ -589,8 +578,7 @@ impl Deadlines {
         }
     }
 
-    /// Gives a lease that has not ended its whole lifetime again, counted from `from`, and answers
-    /// who asked for it.
+    /// Extends an unexpired lease to a full TTL after `from`, and completes its keep-alives.
     fn renew(&mut self, from: Moment, id: LeaseId) {
         let Some(lease) = self.leases.get(&id) else {
             return;
@@ -618,13 +606,12 @@ impl Deadlines {
         }
     }
 
-    /// A whole lifetime as it is counted down.
     fn whole(&self, ttl_seconds: i64) -> Duration {
         seconds(ttl_seconds.max(ttl_seconds_min(self.election_timeout)))
     }
 }
 
-/// Lifetimes are not negative once they are at least the minimum; one that is has ended.
+/// Negative values become zero.
 fn seconds(count: i64) -> Duration {
     Duration::from_secs(u64::try_from(count).unwrap_or(0))
 }

@@ -1,4 +1,4 @@
-//! The replicated half: which leases exist and which keys hang on them.
+//! The replicated lease state: which leases exist and which keys are attached to them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,16 +10,15 @@ use super::messages::{Input, Restored};
 /// One lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Grant {
-    /// The lifetime granted, in seconds.
+    /// The granted TTL.
     pub ttl_seconds: i64,
-    /// The rest of the lifetime as the leader last wrote it down, in seconds; 0 means that
-    /// nothing was written down and the lifetime is whole.
+    /// The last checkpointed remaining TTL; 0 means no checkpoint, so the full TTL applies.
     pub remaining_seconds: i64,
     keys: BTreeSet<Bytes>,
 }
 
 impl Grant {
-    /// The keys that hang on it, ascending.
+    /// The attached keys, in ascending order.
     pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
         self.keys.iter()
     }
@@ -27,8 +26,7 @@ impl Grant {
 
 /// All leases and attachments.
 ///
-/// Invariant: `holders` holds `key -> lease` exactly when the lease exists and has the key, so a
-/// key hangs on one lease at most.
+/// Invariant: `lease_by_key` is the exact inverse of the leases' key sets, so a key has at most one lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Grants {
     leases: BTreeMap<LeaseId, Grant>,
@@ -36,7 +34,7 @@ pub struct Grants {
 }
 
 impl Grants {
-    /// No lease.
+    /// Creates an empty table.
     pub fn new() -> Self {
         Self::default()
     }
@@ -51,14 +49,14 @@ impl Grants {
         self.leases.iter().map(|(id, grant)| (*id, grant))
     }
 
-    /// All leases as the deadlines take them over from a snapshot.
+    /// The input that loads all these leases into the lease deadlines.
     pub fn to_deadlines(&self) -> Input {
-        let rest = |(id, grant): (LeaseId, &Grant)| Restored {
+        let restored = |(id, grant): (LeaseId, &Grant)| Restored {
             id,
             ttl_seconds: grant.ttl_seconds,
             remaining_seconds: grant.remaining_seconds,
         };
-        Input::Restored(self.iter().map(rest).collect())
+        Input::Restored(self.iter().map(restored).collect())
     }
 
     /// How many leases there are.
@@ -71,7 +69,7 @@ impl Grants {
         self.leases.is_empty()
     }
 
-    /// Makes a lease; false when the id is in use.
+    /// Creates a lease. Returns false if the ID is in use.
     pub fn grant(&mut self, id: LeaseId, ttl_seconds: i64) -> bool {
         if self.leases.contains_key(&id) {
             return false;
@@ -86,7 +84,7 @@ impl Grants {
         true
     }
 
-    /// Writes down how much of a lifetime is left; false when the lease does not exist.
+    /// Records a lease checkpoint. Returns false if the lease does not exist.
     pub fn checkpoint(&mut self, id: LeaseId, remaining_seconds: i64) -> bool {
         let grant = self.leases.get_mut(&id);
         grant
@@ -94,7 +92,7 @@ impl Grants {
             .is_some()
     }
 
-    /// Ends a lease. Its keys, ascending, are for the caller to delete.
+    /// Removes a lease and returns its keys, which the caller must delete.
     pub fn revoke(&mut self, id: LeaseId) -> Option<BTreeSet<Bytes>> {
         let keys = self.leases.remove(&id)?.keys;
         for key in &keys {
@@ -103,21 +101,21 @@ impl Grants {
         Some(keys)
     }
 
-    /// A key was written with this lease (0: with none). It leaves the lease it hung on before.
+    /// Attaches a key to a lease (0 for none), detaching it from its previous one.
     pub fn attach(&mut self, key: &[u8], id: LeaseId) {
         if self.holders.get(key) == Some(&id) {
             return;
         }
         self.detach(key);
         if let Some(grant) = self.leases.get_mut(&id) {
-            // A slice of the entry would keep all of the entry, with its value.
+            // Copy, because a slice would keep the whole log entry alive.
             let key = Bytes::copy_from_slice(key);
             grant.keys.insert(key.clone());
             self.holders.insert(key, id);
         }
     }
 
-    /// A key was deleted.
+    /// Detaches a key from its lease, if any.
     pub fn detach(&mut self, key: &[u8]) {
         let grant = self
             .holders
@@ -136,7 +134,7 @@ impl Grants {
         let mut held: Vec<_> = held.collect();
         held.sort_unstable();
         let holders: Vec<_> = self.holders.iter().map(|(key, id)| (key, *id)).collect();
-        assert_eq!(held, holders, "a key hangs on the lease that has it");
+        assert_eq!(held, holders, "key-to-lease index is out of sync");
     }
 }
 

@@ -1,110 +1,107 @@
-//! What the deadlines hear and what they want done.
+//! Inputs and outputs of the lease deadlines.
 
 use kvorum_proto::ids::LeaseId;
 
-/// Names an asker; each answer carries the token of its question.
+/// Matches a response to its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(pub u64);
 
-/// Names a question whether this member still leads.
+/// Identifies a request to confirm leadership with a quorum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Round(pub u64);
 
-/// A lease as a snapshot holds it.
+/// A lease loaded from a checkpoint or snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Restored {
     /// The lease.
     pub id: LeaseId,
-    /// Its lifetime in seconds.
+    /// The granted TTL.
     pub ttl_seconds: i64,
-    /// The rest that was written down, in seconds; 0 for a whole lifetime.
+    /// The checkpointed remaining TTL; 0 for the full TTL.
     pub remaining_seconds: i64,
 }
 
-/// What this machine hears.
+/// An input to the lease deadlines.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
-    /// A lease was made.
+    /// A lease was granted.
     Granted {
         /// The lease.
         id: LeaseId,
-        /// Its lifetime in seconds.
+        /// The granted TTL.
         ttl_seconds: i64,
     },
-    /// A lease was ended, by whomever.
+    /// A lease was revoked.
     Revoked(LeaseId),
-    /// The rest of a lifetime was written down.
+    /// A remaining TTL was checkpointed.
     Checkpointed {
         /// The lease.
         id: LeaseId,
-        /// The rest in seconds; 0 for a whole lifetime.
+        /// The remaining TTL; 0 clears the checkpoint.
         remaining_seconds: i64,
     },
-    /// All leases, after a start from a checkpoint or a snapshot from the leader: there are no
-    /// others. Comes only while this member does not lead.
+    /// Replaces all leases with those of a checkpoint or snapshot. Never sent to a leader.
     Restored(Vec<Restored>),
-    /// This member leads, and the first entry of its term is applied.
+    /// This member is the leader and has applied the first entry of its term.
     Promoted,
-    /// This member no longer leads.
+    /// This member is no longer the leader.
     Demoted,
-    /// Somebody keeps a lease alive. The next keep-alive of the same stream is handed in after
-    /// the answer to this one, which keeps the answers of a stream in order.
+    /// A client renews a lease. Each stream has one keep-alive outstanding, which keeps its responses in
+    /// order.
     KeepAlive {
-        /// For the answer.
+        /// Identifies the response.
         token: Token,
         /// The lease.
         id: LeaseId,
     },
-    /// Somebody asks how long a lease has to live.
+    /// A client requests the remaining TTL.
     TimeToLive {
-        /// For the answer.
+        /// Identifies the response.
         token: Token,
         /// The lease.
         id: LeaseId,
     },
-    /// This member led when it asked with [`Output::Confirm`], or later.
+    /// A quorum confirmed leadership after the [`Output::Confirm`].
     Confirmed(Round),
-    /// That could not be found out.
+    /// Leadership could not be confirmed.
     Unconfirmed(Round),
-    /// Nobody waits for the answer any more.
+    /// The client has canceled its request.
     Forget(Token),
     /// Time has passed.
     Tick,
 }
 
-/// What this machine wants done.
+/// An output of the lease deadlines.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Ask a quorum whether this member leads, after this: [`Input::Confirmed`] or
-    /// [`Input::Unconfirmed`].
+    /// Confirm leadership with a quorum, and report [`Input::Confirmed`] or [`Input::Unconfirmed`].
     Confirm(Round),
-    /// The lease has ended: propose its revoke, here and now and nowhere else. May be dropped; it
-    /// is asked for again.
+    /// Propose revoking an expired lease, in this leader's term only. Retried if dropped.
     Revoke(LeaseId),
-    /// Propose a checkpoint of 0 for the lease. May be dropped; it is asked for again.
+    /// Propose a checkpoint of 0 for the lease. Retried if dropped.
     ClearCheckpoint(LeaseId),
-    /// Propose checkpoints of these rests, in seconds, for these leases. May be dropped.
+    /// Propose checkpoints of these remaining TTLs, in seconds. May be dropped.
     WriteRests(Vec<(LeaseId, i64)>),
-    /// Answer to a keep-alive.
+    /// The response to a keep-alive.
     KeptAlive {
-        /// Of the question.
+        /// The request's token.
         token: Token,
         /// The lease.
         id: LeaseId,
-        /// The lifetime from now on, in seconds; 0 when the lease does not exist.
+        /// The new TTL; 0 if the lease does not exist.
         ttl_seconds: i64,
     },
-    /// Answer to a question for the time to live.
+    /// The response to a TTL request.
     TimeToLive {
-        /// Of the question.
+        /// The request's token.
         token: Token,
         /// The lease.
         id: LeaseId,
-        /// Whole seconds left, 0 when it has ended; -1 when the lease does not exist.
+        /// The remaining TTL, rounded down; 0 if expired, -1 if the lease does not exist.
         ttl_seconds: i64,
-        /// The lifetime granted, in seconds; 0 when the lease does not exist.
+        /// The granted TTL; 0 if the lease does not exist.
         granted_seconds: i64,
     },
-    /// The question is for the leader, and this member is it no longer.
+    /// The request failed because this member is not the leader.
     NotPrimary(Token),
 }

@@ -1,14 +1,12 @@
-//! Leases, in two halves that never touch each other.
+//! Leases, split into replicated state and leader-local timers.
 //!
-//! [`Grants`] is replicated: which leases exist, for how long they were granted, which keys hang
-//! on them. It is changed by log entries alone and is the same on all members.
+//! [`Grants`] is replicated: the leases, their TTLs and their attached keys. Only log entries change it.
 //!
-//! [`Deadlines`] is the leader's: when each lease ends. It hears of grants and revokes as effects
-//! of applied entries, counts down, and asks for revokes; those go through the log like everybody
-//! else's. A member that does not lead keeps the list and counts nothing.
+//! [`Deadlines`] tracks expiry. It learns of grants and revokes from applied entries and, on the leader,
+//! proposes revokes through the log. Other members keep the list but run no timers.
 //!
-//! What a client may rely on: a lease lives at least its lifetime after the last acknowledged
-//! keep-alive. It may end late (a new leader gives every lease its full time again), never early.
+//! A lease lives at least its TTL after the last acknowledged keep-alive. It may expire late, because a new
+//! leader resets TTLs, but never early.
 
 mod deadlines;
 mod grants;
@@ -22,11 +20,10 @@ pub use messages::{Input, Output, Restored, Round, Token};
 
 use std::time::Duration;
 
-/// The longest lifetime that can be asked for, in seconds.
+/// The maximum TTL.
 pub const TTL_SECONDS_MAX: i64 = 9_000_000_000;
 
-/// The shortest lifetime that is granted, in whole seconds: one and a half election timeouts, so
-/// that a lease outlives a change of leader.
+/// The minimum TTL: 1.5 election timeouts, rounded up, so that a lease survives a leader change.
 pub fn ttl_seconds_min(election_timeout: Duration) -> i64 {
     let milliseconds = (election_timeout * 3 / 2).as_millis();
     i64::try_from(milliseconds.div_ceil(1_000)).unwrap_or(i64::MAX)

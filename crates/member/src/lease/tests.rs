@@ -46,7 +46,7 @@ fn kept(token: u64, id: i64, ttl_seconds: i64) -> Output {
     }
 }
 
-/// Hands one input in and compares what comes out. Whoever asks is told at once that it leads.
+/// Leadership checks are confirmed immediately.
 #[track_caller]
 fn check(deadlines: &mut Deadlines, milliseconds: u64, input: Input, expected: &[Output]) {
     deadlines.input(at(milliseconds), input);
@@ -63,16 +63,17 @@ fn check(deadlines: &mut Deadlines, milliseconds: u64, input: Input, expected: &
     assert_eq!(outputs, expected);
 }
 
+/// A paused, deposed leader must not acknowledge renewals that its successor knows nothing about.
 #[test]
 fn a_keep_alive_counts_from_when_it_came_once_a_quorum_has_confirmed_the_lead() {
     let mut leases = leader();
     check(&mut leases, 0, granted(7, 10), &[]);
-    for (came, token) in [(4_000, 1), (4_500, 2)] {
-        leases.input(at(came), keep_alive(token, 7));
+    for (arrived, token) in [(4_000, 1), (4_500, 2)] {
+        leases.input(at(arrived), keep_alive(token, 7));
     }
-    let asked = [leases.take_output(), leases.take_output()];
+    let confirmations = [leases.take_output(), leases.take_output()];
     assert_eq!(
-        asked,
+        confirmations,
         [1, 2].map(|round| Some(Output::Confirm(Round(round))))
     );
     check(
@@ -100,8 +101,8 @@ fn a_keep_alive_that_nobody_confirms_is_sent_away() {
     leases.input(at(4_000), Input::Forget(Token(1)));
     assert_eq!(leases.take_output(), Some(Output::Confirm(Round(1))));
     assert_eq!(leases.take_output(), Some(Output::Confirm(Round(2))));
-    let sent_away = [Output::NotPrimary(Token(2))];
-    check(&mut leases, 5_000, Input::Unconfirmed(Round(2)), &sent_away);
+    let rejected = [Output::NotPrimary(Token(2))];
+    check(&mut leases, 5_000, Input::Unconfirmed(Round(2)), &rejected);
     assert_eq!(leases.end(LeaseId(7)), at(10_000));
 }
 
@@ -185,7 +186,7 @@ fn time_to_live_is_cut_to_whole_seconds() {
     let mut leases = leader();
     check(&mut leases, 0, granted(7, 10), &[]);
     for (time, ttl) in [(0, 10), (1, 9), (9_001, 0), (12_000, 0)] {
-        let answer = Output::TimeToLive {
+        let response = Output::TimeToLive {
             token: Token(1),
             id: LeaseId(7),
             ttl_seconds: ttl,
@@ -198,7 +199,7 @@ fn time_to_live_is_cut_to_whole_seconds() {
                 token: Token(1),
                 id: LeaseId(7),
             },
-            &[answer],
+            &[response],
         );
     }
     let missing = Output::TimeToLive {
@@ -281,8 +282,7 @@ fn a_new_leader_gives_every_lease_its_time_again() {
     assert_eq!(leases.list(), [LeaseId(1), LeaseId(2)]);
 }
 
-/// Renewing a lease whose rest is written down, without clearing that first, let the next leader
-/// end it before its time.
+/// Otherwise the next leader would start from the old remaining TTL and expire the lease early.
 #[test]
 fn a_checkpoint_is_cleared_before_a_lease_is_renewed() {
     let mut leases = Deadlines::new(ELECTION);
@@ -308,11 +308,11 @@ fn a_checkpoint_is_cleared_before_a_lease_is_renewed() {
     assert_eq!(leases.next_deadline(), Some(at(64_100)));
 }
 
-fn rests(rests: &[(i64, i64)]) -> Output {
+fn rests(ttls: &[(i64, i64)]) -> Output {
     Output::WriteRests(
-        rests
+        ttls
             .iter()
-            .map(|(id, rest)| (LeaseId(*id), *rest))
+            .map(|(id, ttl)| (LeaseId(*id), *ttl))
             .collect(),
     )
 }
@@ -326,7 +326,7 @@ fn the_rests_of_long_leases_are_written_down() {
     check(&mut leases, 0, granted(2, 300), &[]);
     check(&mut leases, 100_500, granted(3, 700), &[]);
     assert_eq!(leases.next_deadline(), Some(at(300_000)));
-    // The second is too short, and over by now; the first has a new leader's election time-out more.
+    // Lease 2 is too short to checkpoint and has expired. Lease 1 gained an election timeout on promotion.
     check(
         &mut leases,
         300_000,
@@ -337,7 +337,7 @@ fn the_rests_of_long_leases_are_written_down() {
     check(&mut leases, 300_010, Input::Revoked(LeaseId(2)), &[]);
     check(&mut leases, 400_500, Input::Tick, &[rests(&[(3, 400)])]);
     check(&mut leases, 600_000, Input::Tick, &[rests(&[(1, 401)])]);
-    // The next leader goes on from there.
+    // The next leader resumes from the checkpoint.
     let mut next = Deadlines::new(ELECTION);
     next.write_rests(Duration::from_secs(300));
     check(&mut next, 0, granted(1, 1_000), &[]);
@@ -346,7 +346,7 @@ fn the_rests_of_long_leases_are_written_down() {
     assert_eq!(next.end(LeaseId(1)), at(402_000));
 }
 
-/// A rest on its way into the log would end the lease early for the next leader.
+/// An in-flight checkpoint would make the next leader expire the lease early.
 #[test]
 fn a_rest_on_its_way_is_cleared_before_a_lease_is_renewed() {
     let mut leases = Deadlines::new(ELECTION);
@@ -361,7 +361,7 @@ fn a_rest_on_its_way_is_cleared_before_a_lease_is_renewed() {
     check(&mut leases, 10_400, keep_alive(2, 1), &[kept(2, 1, 60)]);
 }
 
-/// The revoke of a lease that ended meanwhile may already stand in the log.
+/// Its revoke may already be in the log.
 #[test]
 fn a_lease_that_ends_while_its_checkpoint_is_cleared_is_not_renewed() {
     let mut leases = Deadlines::new(ELECTION);
@@ -433,28 +433,29 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    /// A revoke is asked for only when the lifetime has passed since the grant, the last answered
-    /// keep-alive, or since a leader took over; and every keep-alive is answered in the end.
+    /// A revoke is proposed only a full TTL after the grant, last renewal or leader change, and every
+    /// keep-alive eventually gets a response.
     #[test]
     fn leases_never_end_early(steps in proptest::collection::vec(step(), 1..120)) {
         let mut leases = Deadlines::new(ELECTION);
         leases.write_rests(Duration::from_secs(1));
         let mut alive_until = std::collections::BTreeMap::new();
-        // What was proposed: revokes, and rests in their order.
-        let (mut asked, mut written) = (Vec::new(), Vec::<(i64, i64)>::new());
-        let mut rests = std::collections::BTreeMap::new();
+        // Proposed revokes and checkpoints, in order.
+        let (mut revokes, mut checkpoints) = (Vec::new(), Vec::<(i64, i64)>::new());
+        let mut ttls = std::collections::BTreeMap::new();
         let (mut time, mut token, mut open) = (0, 0, 0_i64);
         let mut is_leader = false;
         for step in steps {
             match step {
                 Step::Grant(id) if !alive_until.contains_key(&id) => {
                     alive_until.insert(id, time + 4_000);
-                    rests.insert(id, 0);
+                    ttls.insert(id, 0);
                     leases.input(at(time), granted(id, 4));
                 }
                 Step::Revoke(id) => {
-                    // Its id is granted again when the revoke is answered: behind rests on their way.
-                    written.retain(|it| it.0 != id);
+                    // The ID is reused only after the revoke is acknowledged, which follows any in-flight
+                    // checkpoints.
+                    checkpoints.retain(|it| it.0 != id);
                     alive_until.remove(&id);
                     leases.input(at(time), Input::Revoked(LeaseId(id)));
                 }
@@ -463,14 +464,14 @@ proptest! {
                     open += 1;
                     leases.input(at(time), keep_alive(token, id));
                 }
-                // Of an earlier leader: what it proposed is decided before this one counts.
-                Step::Checkpoint(id, rest) if !is_leader && alive_until.contains_key(&id) => {
-                    rests.insert(id, rest);
-                    if rest > 0 {
-                        let until = alive_until[&id].min(time + 1_000 * rest as u64);
+                // A previous leader's checkpoint, which is applied before this member's promotion.
+                Step::Checkpoint(id, ttl) if !is_leader && alive_until.contains_key(&id) => {
+                    ttls.insert(id, ttl);
+                    if ttl > 0 {
+                        let until = alive_until[&id].min(time + 1_000 * ttl as u64);
                         alive_until.insert(id, until);
                     }
-                    leases.input(at(time), checkpointed(id, rest));
+                    leases.input(at(time), checkpointed(id, ttl));
                 }
                 Step::Lead(true) if !is_leader => {
                     is_leader = true;
@@ -478,23 +479,23 @@ proptest! {
                 }
                 Step::Lead(false) => {
                     is_leader = false;
-                    asked.clear();
-                    written.clear();
+                    revokes.clear();
+                    checkpoints.clear();
                     leases.input(at(time), Input::Demoted);
                 }
                 Step::Pass(span) => time += span,
-                Step::Lose => written.clear(),
+                Step::Lose => checkpoints.clear(),
                 Step::Apply => {
-                    for id in asked.drain(..) {
+                    for id in revokes.drain(..) {
                         alive_until.remove(&id);
                         leases.input(at(time), Input::Revoked(LeaseId(id)));
                     }
-                    for (id, rest) in written.drain(..) {
-                        rests.insert(id, rest);
-                        if let Some(until) = alive_until.get(&id).filter(|_| rest > 0) {
-                            prop_assert!(time + 1_000 * rest as u64 >= *until, "promised longer");
+                    for (id, ttl) in checkpoints.drain(..) {
+                        ttls.insert(id, ttl);
+                        if let Some(until) = alive_until.get(&id).filter(|_| ttl > 0) {
+                            prop_assert!(time + 1_000 * ttl as u64 >= *until, "checkpoint shortens an acknowledged TTL");
                         }
-                        leases.input(at(time), checkpointed(id, rest));
+                        leases.input(at(time), checkpointed(id, ttl));
                     }
                 }
                 _ => {}
@@ -506,7 +507,7 @@ proptest! {
                     Output::Confirm(round) => leases.input(at(time), Input::Confirmed(round)),
                     Output::Revoke(LeaseId(id)) => {
                         prop_assert!(time >= alive_until[&id]);
-                        asked.push(id);
+                        revokes.push(id);
                     }
                     Output::KeptAlive { ttl_seconds: 0, id, .. } => {
                         open -= 1;
@@ -514,17 +515,17 @@ proptest! {
                     }
                     Output::KeptAlive { id, .. } => {
                         open -= 1;
-                        prop_assert_eq!(rests[&id.0], 0, "the next leader starts from this");
-                        let on_its_way = written.iter().any(|it| it.0 == id.0 && it.1 > 0);
-                        prop_assert!(!on_its_way, "the next leader may start from this");
+                        prop_assert_eq!(ttls[&id.0], 0, "renewed without clearing the checkpoint");
+                        let in_flight = checkpoints.iter().any(|it| it.0 == id.0 && it.1 > 0);
+                        prop_assert!(!in_flight, "renewed with a checkpoint in flight");
                         alive_until.insert(id.0, time + 4_000);
                     }
                     Output::NotPrimary(_) => open -= 1,
-                    Output::ClearCheckpoint(LeaseId(id)) => written.push((id, 0)),
-                    Output::WriteRests(rests) => {
-                        written.extend(rests.iter().map(|(id, rest)| (id.0, *rest)));
+                    Output::ClearCheckpoint(LeaseId(id)) => checkpoints.push((id, 0)),
+                    Output::WriteRests(ttls) => {
+                        checkpoints.extend(ttls.iter().map(|(id, ttl)| (id.0, *ttl)));
                     }
-                    Output::TimeToLive { .. } => prop_assert!(false, "nobody asked"),
+                    Output::TimeToLive { .. } => prop_assert!(false, "unexpected TTL response"),
                 }
             }
         }

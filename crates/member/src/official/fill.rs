@@ -1,4 +1,4 @@
-//! A state that nobody runs, brought into files one step after the other.
+//! Writes a checkpoint synchronously, for offline conversions.
 
 use std::collections::BTreeMap;
 
@@ -10,17 +10,16 @@ use kvorum_storage::vfs::Vfs;
 use crate::apply::{Apply, Input};
 use crate::checkpoint::{Done, Executor, Job, seal};
 
-/// Records that are visited in a step of a compaction.
+/// Records per compaction step.
 const COMPACT_RECORDS: usize = 10_000;
 
-/// Writes the files of a state.
 pub(super) struct Files<V> {
     executor: Executor<V>,
     listed: BTreeMap<SegmentId, Listed>,
 }
 
 impl<V: Vfs> Files<V> {
-    /// In this directory, which has these files.
+    /// `listed` are the segments already in `directory`.
     pub(super) fn new(directory: Directory<V>, listed: &[Listed]) -> Self {
         Self {
             executor: Executor::new(directory),
@@ -28,14 +27,13 @@ impl<V: Vfs> Files<V> {
         }
     }
 
-    /// A store that makes files of what it is given.
+    /// Creates a store that writes its history to segments.
     pub(super) fn new_store() -> Store {
         let mut store = Store::new();
         store.set_segment_bytes(HISTORY_SEGMENT_BYTES);
         store
     }
 
-    /// Does what the store wants done.
     pub(super) fn write(&mut self, store: &mut Store) -> Result<(), StateError> {
         while let Some(job) = store.take_job() {
             match self.executor.run(Job::Store(job), |_| {})? {
@@ -51,7 +49,6 @@ impl<V: Vfs> Files<V> {
         Ok(())
     }
 
-    /// Makes a checkpoint of the state as it is.
     pub(super) fn checkpoint(&mut self, apply: &mut Apply) -> Result<(), StateError> {
         while apply.compaction_pending() {
             apply.input(Input::CompactStep {

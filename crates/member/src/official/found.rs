@@ -1,8 +1,7 @@
-//! A database becomes a member of a new cluster.
+//! Restores a database file as a member of a new cluster.
 //!
-//! Everybody who restores from the same file with the same list of members comes to the same
-//! cluster: the log of each begins with one entry per member, committed in term 1, and the state
-//! stands behind the last of them.
+//! Members restored from the same file with the same member list form one cluster. Each log starts with one
+//! entry per member, committed in term 1, and the checkpoint is at the last of them.
 //!
 //! Source: etcd v3.7.1, `etcdutl/snapshot/v3_snapshot.go` (`Restore`).
 
@@ -29,31 +28,31 @@ use crate::apply::{Apply, Local};
 use crate::cluster::identity::cluster_id;
 use crate::cluster::{Change, Member, Roster};
 
-/// The term of the entries that name the members.
+/// The term of the founding entries.
 const TERM: Term = Term(1);
-/// What a directory is called while it is made, behind its name.
+/// Suffix of a directory under construction.
 const NEW: &str = ".new";
 const LOG: &str = "wal";
-/// What [`wal::create`] calls a log until it is whole, behind its name.
+/// Suffix that [`wal::create`] uses for an incomplete WAL.
 const UNFINISHED_LOG: &str = ".tmp";
 
-/// The cluster that is founded.
+/// The new cluster that a snapshot is restored into.
 #[derive(Clone, Debug)]
 pub struct Founding {
-    /// All members, none twice.
+    /// All members, without duplicates.
     pub members: Vec<Member>,
-    /// The one whose directory is made.
+    /// The member being restored.
     pub this: MemberId,
-    /// How far the revision is raised, with everything below forgotten; 0 for not at all.
+    /// Raises the revision by this much and compacts everything below; 0 to disable.
     pub bump_revision: i64,
 }
 
-/// Where the new member lies.
+/// The directories of the restored member.
 #[derive(Clone, Copy, Debug)]
 pub struct Site<'a> {
     /// The data directory, which exists.
     pub data: &'a Path,
-    /// The directory of the log, which does not; none: below `member`.
+    /// A separate WAL directory, which must not exist yet. Defaults to `member/wal`.
     pub log: Option<&'a Path>,
 }
 
@@ -62,13 +61,12 @@ impl Site<'_> {
         self.data.join("member")
     }
 
-    /// The member while it is made.
     fn new_member(self) -> PathBuf {
         with_suffix(&self.member())
     }
 }
 
-/// Whether a directory holds nothing but what an interrupted [`found`] left behind.
+/// Whether a directory is missing, empty, or holds only leftovers of an interrupted restore.
 ///
 /// # Errors
 ///
@@ -82,32 +80,31 @@ pub fn is_free<V: Vfs>(vfs: &V, data: &Path) -> Result<bool, OfficialError> {
     Ok(names.iter().all(|name| *name == format!("member{NEW}")))
 }
 
-/// Makes the directory of a member from a database. It appears under its name whole or not at all.
+/// Atomically creates a member's directory from a database file.
 ///
 /// # Errors
 ///
-/// [`OfficialError`]. There is no `member` directory then.
+/// [`OfficialError`]. No `member` directory is left behind.
 pub fn found<V: Vfs>(
     vfs: &V,
     path: &Path,
     reader: Reader<V::File>,
-    founding: &Founding,
-    site: Site<'_>,
+    config: &Founding,
+    paths: Site<'_>,
 ) -> Result<(), OfficialError> {
-    clear(vfs, site)?;
-    // The first error is the one to tell. What is left in spite of this, the next attempt removes.
-    make(vfs, path, reader, founding, site).inspect_err(|_| {
-        let _ = clear(vfs, site);
+    clear(vfs, paths)?;
+    // Report the original error. If cleanup fails, the next attempt repeats it.
+    make(vfs, path, reader, config, paths).inspect_err(|_| {
+        let _ = clear(vfs, paths);
     })?;
-    put_in_place(vfs, site).inspect_err(|_| {
-        let _ = undo(vfs, site);
+    put_in_place(vfs, paths).inspect_err(|_| {
+        let _ = undo(vfs, paths);
     })
 }
 
-/// Removes what an attempt that failed or was interrupted has left behind.
-fn clear<V: Vfs>(vfs: &V, site: Site<'_>) -> Result<(), OfficialError> {
-    remove_directory(vfs, &site.new_member())?;
-    let Some(log) = site.log else { return Ok(()) };
+fn clear<V: Vfs>(vfs: &V, paths: Site<'_>) -> Result<(), OfficialError> {
+    remove_directory(vfs, &paths.new_member())?;
+    let Some(log) = paths.log else { return Ok(()) };
     let new_log = with_suffix(log);
     let mut unfinished = new_log.clone().into_os_string();
     unfinished.push(UNFINISHED_LOG);
@@ -119,42 +116,42 @@ fn make<V: Vfs>(
     vfs: &V,
     path: &Path,
     reader: Reader<V::File>,
-    founding: &Founding,
-    site: Site<'_>,
+    config: &Founding,
+    paths: Site<'_>,
 ) -> Result<(), OfficialError> {
-    space::check_for_state(vfs, site.data, path, &reader, 0)?;
-    let new = site.new_member();
+    space::check_for_state(vfs, paths.data, path, &reader, 0)?;
+    let new = paths.new_member();
     vfs.create_directory(&new, DIRECTORY_MODE)
         .map_err(OfficialError::disk(&new, "create"))?;
-    let first = make_state(vfs, path, reader, founding, &new.join(STATE))?;
-    let log = site.log.map_or_else(|| new.join(LOG), with_suffix);
-    make_log(vfs, &log, founding, first)?;
+    let first = make_state(vfs, path, reader, config, &new.join(STATE))?;
+    let log = paths.log.map_or_else(|| new.join(LOG), with_suffix);
+    make_log(vfs, &log, config, first)?;
     sync_directory(vfs, &new)
 }
 
-/// Gives log and member their names, the member last: it counts from then on.
-fn put_in_place<V: Vfs>(vfs: &V, site: Site<'_>) -> Result<(), OfficialError> {
-    if let Some(log) = site.log {
+/// The member directory is renamed last, which is the commit point.
+fn put_in_place<V: Vfs>(vfs: &V, paths: Site<'_>) -> Result<(), OfficialError> {
+    if let Some(log) = paths.log {
         rename(vfs, &with_suffix(log), log)?;
         sync_directory(vfs, log.parent().unwrap_or(Path::new(".")))?;
     }
-    rename(vfs, &site.new_member(), &site.member())?;
-    sync_directory(vfs, site.data)
+    rename(vfs, &paths.new_member(), &paths.member())?;
+    sync_directory(vfs, paths.data)
 }
 
-/// Takes back what [`put_in_place`] has done so far, and removes everything.
-fn undo<V: Vfs>(vfs: &V, site: Site<'_>) -> Result<(), OfficialError> {
-    let new = site.new_member();
+/// Reverts a partial `rename_into_place` and removes all output.
+fn undo<V: Vfs>(vfs: &V, paths: Site<'_>) -> Result<(), OfficialError> {
+    let new = paths.new_member();
     if !exists(vfs, &new)? {
-        rename(vfs, &site.member(), &new)?;
+        rename(vfs, &paths.member(), &new)?;
     }
-    if let Some(log) = site.log {
+    if let Some(log) = paths.log {
         let new_log = with_suffix(log);
         if !exists(vfs, &new_log)? {
             rename(vfs, log, &new_log)?;
         }
     }
-    clear(vfs, site)
+    clear(vfs, paths)
 }
 
 fn with_suffix(path: &Path) -> PathBuf {
@@ -163,7 +160,6 @@ fn with_suffix(path: &Path) -> PathBuf {
     name.into()
 }
 
-/// What the log begins with.
 struct First {
     entries: Vec<Entry>,
     conf_state: ConfState,
@@ -173,27 +169,27 @@ fn make_state<V: Vfs>(
     vfs: &V,
     path: &Path,
     reader: Reader<V::File>,
-    founding: &Founding,
+    config: &Founding,
     state: &Path,
 ) -> Result<First, OfficialError> {
     empty_directory(vfs, state)?;
     let mut database = Database::of(path.to_owned(), reader)?;
-    let mut files = Files::new(Directory::new(vfs.clone(), state.to_owned()), &[]);
-    let (store, _) = fill(&database, &mut files, founding.bump_revision)?;
-    let mut roster = Roster::new();
-    for member in &founding.members {
-        roster.apply(Change::Add(member.clone()));
+    let mut writer = Files::new(Directory::new(vfs.clone(), state.to_owned()), &[]);
+    let (store, _) = fill(&database, &mut writer, config.bump_revision)?;
+    let mut membership = Roster::new();
+    for member in &config.members {
+        membership.apply(Change::Add(member.clone()));
     }
-    let entries: Vec<Entry> = (1..).zip(roster.members()).map(entry).collect();
-    database.imported.cluster.roster = roster;
+    let entries: Vec<Entry> = (1..).zip(membership.members()).map(entry).collect();
+    database.imported.cluster.roster = membership;
     database.imported.applied = LogIndex(entries.len() as u64);
     database.imported.term = TERM;
     let local = Local {
-        member: founding.this,
+        member: config.this,
         first_request: RequestId(u64::MAX),
     };
     let mut apply = Apply::restore(local, database.imported, store, Vec::new());
-    files.checkpoint(&mut apply)?;
+    writer.checkpoint(&mut apply)?;
     write_file(vfs, &state.join(FORMAT_NAME), format_mark().as_bytes())?;
     sync_directory(vfs, state)?;
     let conf_state = apply.conf_state();
@@ -221,31 +217,31 @@ fn entry((index, member): (u64, &Member)) -> Entry {
 fn make_log<V: Vfs>(
     vfs: &V,
     log: &Path,
-    founding: &Founding,
-    first: First,
+    config: &Founding,
+    initial: First,
 ) -> Result<(), OfficialError> {
-    let ids = founding.members.iter().map(Member::id);
+    let ids = config.members.iter().map(Member::id);
     let metadata = Metadata {
-        node: founding.this,
+        node: config.this,
         cluster: cluster_id(ids),
     };
     let mut opened = wal::create(vfs, log, metadata, wal::Options::default())?;
-    let last = first.entries.len() as u64;
+    let last = initial.entries.len() as u64;
     let hard_state = HardState {
         term: Some(TERM.0),
-        vote: first.conf_state.voters.first().copied(),
+        vote: initial.conf_state.voters.first().copied(),
         commit: Some(last),
     };
     opened.log.append(Append {
         ticket: Ticket(1),
         hard_state: Some(hard_state),
-        entries: first.entries,
+        entries: initial.entries,
         must_sync: true,
     });
     let record = walpb::Snapshot {
         index: Some(last),
         term: Some(TERM.0),
-        conf_state: Some(first.conf_state),
+        conf_state: Some(initial.conf_state),
     };
     opened.log.append_snapshot(Ticket(2), &record, None);
     run_log(&mut opened)

@@ -1,4 +1,4 @@
-//! Our directory becomes that of an official server, in place.
+//! Converts a Kvorum data directory to etcd's format, in place.
 
 use std::path::{Path, PathBuf};
 
@@ -21,16 +21,16 @@ use crate::backend::{Backend, Encoding, Sizing};
 use crate::checkpoint;
 use crate::cluster::Version;
 
-/// The directory of the official server that is being made.
+/// Staging name of etcd's `snap` directory.
 pub(super) const NEW_SNAP: &str = "snap.new";
 const SNAP: &str = "snap";
-/// What our state is called when it was given back, before the number.
+/// Our state directory is kept as `kvorum-N`.
 const KEPT: &str = "kvorum";
-/// Pairs looked at, and bytes written, in a step of the encoding.
+/// Step sizes for encoding the database.
 const STEP_ITEMS: usize = 10_000;
 const STEP_BYTES: usize = 1 << 20;
 
-/// What was given back.
+/// The result of converting a data directory to etcd's format.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GivenBack {
     /// The database.
@@ -43,13 +43,15 @@ pub struct GivenBack {
     pub kept: PathBuf,
 }
 
-/// Writes the state in `member/state` as the database of an official server of this version, which
-/// then starts on the directory. Nobody may use the directory meanwhile: the lock of the log is
-/// held, and the caller holds that of the directory.
+/// Converts `member/state` into a database that etcd `version` can start on. The caller must hold the data
+/// directory's lock; this function locks the WAL.
 ///
-/// The order: a checkpoint of ours at the last committed entry C, so that the log may say C; the
-/// snapshot record {C} in the log; the new `snap` directory under its name, from where on an
-/// official server starts; our state away, from where on ours takes the directory over.
+/// The order matters for crash safety:
+///
+/// 1. Take a checkpoint at the last committed entry C.
+/// 2. Append the snapshot record {C} to the WAL.
+/// 3. Rename the new `snap` directory into place. From now on etcd can start.
+/// 4. Move our state aside. From now on starting Kvorum is a takeover.
 ///
 /// # Errors
 ///
@@ -70,12 +72,12 @@ pub fn give_back<V: Vfs>(
     let directory = Directory::new(vfs.clone(), state.clone());
     let loaded = checkpoint::open(&directory, opened.recovered.clone(), local)?;
     let (mut apply, recovered) = (loaded.apply, loaded.recovered);
-    let mut files = Files::new(directory, apply.files());
-    let hard_state = catch_up(&mut apply, &recovered, &mut files, &state)?;
-    files.checkpoint(&mut apply)?;
+    let mut writer = Files::new(directory, apply.files());
+    let hard_state = catch_up(&mut apply, &recovered, &mut writer, &state)?;
+    writer.checkpoint(&mut apply)?;
 
     let backend = Backend::new(&apply).written_for(version);
-    // An official server has no use for it, and its space may be needed here.
+    // etcd does not use the reserve, and the new database may need its space.
     Reserve::new(vfs.clone(), &state)
         .release()
         .map_err(OfficialError::disk(&state, "release the reserve in"))?;
@@ -94,7 +96,7 @@ pub fn give_back<V: Vfs>(
         put_in_place(vfs, member)
     });
     let kept = written.inspect_err(|_| {
-        // The first error is the one to tell. What is left in spite of this, the next start removes.
+        // Report the original error. If cleanup fails, the next start repeats it.
         let _ = remove_directory(vfs, &new);
     })?;
     Ok(GivenBack {
@@ -105,11 +107,11 @@ pub fn give_back<V: Vfs>(
     })
 }
 
-/// Gives the official files their name and moves our state away; where to.
+/// Renames the new `snap` directory into place and moves our state aside. Returns the state's new path.
 fn put_in_place<V: Vfs>(vfs: &V, member: &Path) -> Result<PathBuf, OfficialError> {
     let target = member.join(SNAP);
     if exists(vfs, &target)? {
-        // A server that found the log locked leaves one behind.
+        // etcd creates this directory even if it then finds the WAL locked.
         let aside = member.join(free_name(vfs, member, "official")?);
         rename(vfs, &target, &aside)?;
     }
@@ -121,12 +123,11 @@ fn put_in_place<V: Vfs>(vfs: &V, member: &Path) -> Result<PathBuf, OfficialError
     Ok(kept)
 }
 
-/// Applies what is committed. All that a lone voter has logged is: nobody else can say otherwise.
-/// The hard state that says so.
+/// Returns the updated hard state. For a single voter, every logged entry counts as committed.
 fn catch_up<V: Vfs>(
     apply: &mut Apply,
     recovered: &wal::Recovered,
-    files: &mut Files<V>,
+    writer: &mut Files<V>,
     state: &Path,
 ) -> Result<HardState, OfficialError> {
     let mut hard_state = recovered.hard_state;
@@ -143,12 +144,11 @@ fn catch_up<V: Vfs>(
             }
         }
         hard_state.commit = Some(hard_state.commit().max(entry.index()));
-        files.write(apply.store_mut())?;
+        writer.write(apply.store_mut())?;
     }
     Ok(hard_state)
 }
 
-/// Writes a whole `snap` directory of an official server.
 fn write_snap<V: Vfs>(vfs: &V, new: &Path, backend: &Backend) -> Result<(), OfficialError> {
     empty_directory(vfs, new)?;
     write_database(vfs, &new.join("db"), backend)?;
@@ -179,7 +179,6 @@ fn write_database<V: Vfs>(vfs: &V, path: &Path, backend: &Backend) -> Result<(),
     Ok(())
 }
 
-/// Makes everything that was appended durable.
 pub(super) fn run_log<V: Vfs>(opened: &mut wal::Opened<V>) -> Result<(), OfficialError> {
     while let Some(output) = opened.log.take_output() {
         if let wal::Output::Job(job) = output {

@@ -1,9 +1,8 @@
-//! Who the members are, according to releases before 3.6.
+//! Recovers the true membership from data written by etcd before 3.6.
 //!
-//! Those take the members from the store of the version 2 API and write them into their database only
-//! for later releases. The database can be wrong without them noticing: `snapshot restore` of 3.4
-//! leaves the members of the old cluster in it, and some releases of 3.5 forget there that a learner
-//! was promoted. Ours would wait for the votes of members that are long gone.
+//! Those releases read the membership from the v2 store, so the copy in their database can be wrong
+//! unnoticed: `snapshot restore` of 3.4 leaves the old cluster's members in it, and some 3.5 releases miss
+//! learner promotions. Trusting it would make us wait for votes from members that no longer exist.
 //!
 //! Source: etcd v3.5.36, `server/etcdserver/api/membership/cluster.go`
 //! (`CleanupZombieMembersIfNeeded`, `SyncLearnerPromotionIfNeeded`).
@@ -14,7 +13,6 @@ use prost::Message as _;
 use crate::backend::{StoreError, v2_store};
 use crate::cluster::{Change, Roster};
 
-/// The members in a store after the entries that follow its snapshot.
 pub(super) fn after(mut store: Roster, entries: &[Entry]) -> Roster {
     let changes = entries
         .iter()
@@ -22,7 +20,7 @@ pub(super) fn after(mut store: Roster, entries: &[Entry]) -> Roster {
         .filter_map(|entry| ConfChange::decode(entry.data()).ok())
         .filter_map(|change| Change::from_wire(&change).ok());
     for change in changes {
-        // A change that does not fit has no effect on any member.
+        // Every member rejects an invalid change.
         if store.check(&change).is_ok() {
             store.apply(change);
         }
@@ -30,8 +28,7 @@ pub(super) fn after(mut store: Roster, entries: &[Entry]) -> Roster {
     store
 }
 
-/// The members of a database as they are in the store. What members published about themselves is
-/// newer in the database.
+/// The v2 store decides who is a member or learner; the database has the newer attributes.
 pub(super) fn corrected(database: &Roster, store: &Roster) -> Roster {
     let mut corrected = Roster::new();
     for member in store.members() {
@@ -49,12 +46,11 @@ pub(super) fn corrected(database: &Roster, store: &Roster) -> Roster {
     corrected
 }
 
-/// The right members for the database that came with a snapshot from an official leader; none if it
-/// has them.
+/// Corrects the membership of a snapshot from an etcd leader. Returns `None` if it is already right.
 ///
 /// # Errors
 ///
-/// [`StoreError`] when the snapshot names other members than the database, and its store is damaged.
+/// [`StoreError`] if a correction is needed and the snapshot's v2 store is corrupt.
 pub fn corrected_members(
     database: &Roster,
     snapshot: &Snapshot,
@@ -68,7 +64,6 @@ pub fn corrected_members(
     Ok(Some(corrected(database, &store)))
 }
 
-/// Whether voters and learners are those that raft knows.
 fn has_members(database: &Roster, metadata: &SnapshotMetadata) -> bool {
     let state = metadata.conf_state.clone().unwrap_or_default();
     let same = |mut ids: Vec<u64>, is_learner: bool| {
@@ -89,12 +84,12 @@ mod tests {
     use crate::cluster::Member;
 
     fn roster(members: &[(u64, bool)]) -> Roster {
-        let mut roster = Roster::new();
+        let mut membership = Roster::new();
         for (id, is_learner) in members {
             let urls = vec![format!("http://p:{id}")];
-            roster.apply(Change::Add(Member::new(MemberId(*id), urls, *is_learner)));
+            membership.apply(Change::Add(Member::new(MemberId(*id), urls, *is_learner)));
         }
-        roster
+        membership
     }
 
     fn snapshot(store: &Roster) -> Snapshot {

@@ -1,31 +1,27 @@
-//! The way from the files of an official server to ours, and back.
+//! Converts data directories between etcd's format and ours.
 //!
-//! # Theory
+//! # Overview
 //!
-//! An official member and one of ours share the log (`member/wal`); they differ in where the state
-//! lies. Theirs is one database, `member/snap/db`, which holds the effects of every entry up to
-//! its *consistent index* N; beside it `.snap` files tell who the members are. Ours is a checkpoint
-//! in `member/state`. So three things can be done without touching a client's data:
+//! Both use the same WAL (`member/wal`) and differ only in how they store state. etcd has a database,
+//! `member/snap/db`, that covers all entries up to its *consistent index* N, and `.snap` files with the
+//! membership. We have a checkpoint in `member/state`. There are three conversions:
 //!
-//! - [`take_over()`]: a start on the directory of an official member. The database becomes a
-//!   checkpoint, the entries between N and the commit index are applied to it, the log stays
-//!   where it is, and `member/snap` is kept under a name of its own.
-//! - [`found()`]: a database becomes a member of a new cluster (`etcdutl snapshot restore`).
-//! - [`give_back()`]: our state becomes a database of the format of a given release, the log gets a
-//!   snapshot record at its index (`etcdutl migrate --to-etcd`).
+//! - [`take_over()`] runs when we start on etcd's directory. It imports the database, applies the committed
+//!   entries after N and writes a checkpoint. The WAL stays, and `member/snap` is kept under a new name.
+//! - [`restore_member`] creates a member of a new cluster from a database (`etcdutl snapshot restore`).
+//! - [`migrate_to_etcd`] exports a database for a given release and records its index in the WAL (`etcdutl
+//!   migrate --to-etcd`).
 //!
-//! # A crash on the way
+//! # Crash safety
 //!
-//! Everything new is made under a name that no start looks at, and made durable; then one rename
-//! says that it counts. A take-over moves the official files after that: until then, and whenever an
-//! official server has been there since, both are found, and the one that holds the later entry
-//! counts. At every moment the directory is the old one or the new one, and [`settle`] clears away
-//! what counts for nothing.
+//! New files are written and synced under a staging name, then committed with one rename. A takeover moves
+//! etcd's files only after that. If both formats are present, after a crash or because etcd has run since,
+//! the one with the higher index wins. [`settle`] removes leftovers.
 //!
 //! ```text
 //! member/snap/db  member/wal                           official
-//! member/snap/db  member/wal  member/state.new         official; state.new is thrown away
-//! member/snap/db  member/wal  member/state             ours, which is as new
+//! member/snap/db  member/wal  member/state.new         official; state.new is discarded
+//! member/snap/db  member/wal  member/state             ours, which is at least as new
 //! member/official-1/db  member/wal  member/state       ours
 //! ```
 
@@ -58,17 +54,17 @@ pub use snap::SnapDamage;
 pub use take_over::{TakenOver, Taking, settle, take_over};
 pub use v2_data::{V2Data, receive_v2_data};
 
-/// Why files could not be taken over or given back. Unless the disk failed, nothing was changed.
+/// Reasons a data directory cannot be converted. Nothing is changed unless the disk itself failed.
 #[derive(Debug, thiserror::Error)]
 pub enum OfficialError {
-    /// A step on the disk failed.
+    /// An I/O operation failed.
     #[error("{operation} {}", file.display())]
     Disk {
-        /// What was tried.
+        /// The operation.
         operation: &'static str,
-        /// With which file or directory.
+        /// The file or directory.
         file: PathBuf,
-        /// Why it failed.
+        /// The cause.
         source: io::Error,
     },
     /// The disk is too full. Nothing was written.
@@ -78,11 +74,11 @@ pub enum OfficialError {
         megabytes(*needed_bytes).saturating_sub(free_bytes / MEGABYTE)
     )]
     Space {
-        /// Where the files would lie.
+        /// The target directory.
         directory: PathBuf,
-        /// What they take, and what a server needs beside them.
+        /// The size of the new files plus the minimum free space.
         needed_bytes: u64,
-        /// What is free.
+        /// Bytes currently free.
         free_bytes: u64,
     },
     /// A database is damaged, or not from an official server.
@@ -90,15 +86,15 @@ pub enum OfficialError {
     Database {
         /// The database.
         file: PathBuf,
-        /// What is wrong with it, and where.
+        /// The cause.
         error: ImportError,
     },
-    /// A change in a database does not fit the ones before.
+    /// The database's key history is inconsistent.
     #[error("{}: {error}", file.display())]
     History {
         /// The database.
         file: PathBuf,
-        /// What is wrong.
+        /// The cause.
         error: kvorum_mvcc::ImportError,
     },
     /// A `.snap` file is damaged.
@@ -106,7 +102,7 @@ pub enum OfficialError {
     Snap {
         /// The file.
         file: PathBuf,
-        /// What is wrong with it.
+        /// The cause.
         damage: SnapDamage,
     },
     /// There is v2 data, and the member would not keep it.
@@ -115,7 +111,7 @@ pub enum OfficialError {
         /// The directory of the `.snap` files.
         directory: PathBuf,
     },
-    /// The data is of a release that we do not know.
+    /// The data was written by a newer release.
     #[error("{} is of version {version}, which is newer than this release", file.display())]
     Newer {
         /// The database.
@@ -133,31 +129,31 @@ pub enum OfficialError {
         file: PathBuf,
         /// The last entry in it.
         applied: LogIndex,
-        /// What the log begins behind.
+        /// The index of the WAL's snapshot record.
         start: LogIndex,
         /// The last entry in the log.
         end: LogIndex,
     },
-    /// An entry behind the database cannot be applied.
-    #[error("the log behind {} cannot be applied: {reason}", file.display())]
+    /// A log entry cannot be applied on top of the database.
+    #[error("cannot replay the log on top of {}: {reason}", file.display())]
     Entry {
         /// The database.
         file: PathBuf,
-        /// Which entry, and what it is.
+        /// The entry and the cause.
         reason: String,
     },
-    /// No database can be made of the state.
+    /// The state cannot be exported as a database.
     #[error("{}: {error}", file.display())]
     Encode {
         /// The database.
         file: PathBuf,
-        /// Why not.
+        /// The cause.
         error: crate::backend::BackendError,
     },
     /// Our own state cannot be read or written.
     #[error(transparent)]
     State(#[from] StateError),
-    /// Our own state cannot be taken up.
+    /// Our checkpoint cannot be opened.
     #[error(transparent)]
     Open(#[from] crate::checkpoint::OpenError),
     /// The log cannot be read or written.
@@ -165,7 +161,6 @@ pub enum OfficialError {
     Log(#[from] WalError),
 }
 
-/// The unit in which operators are told of disk space, in bytes.
 const MEGABYTE: u64 = 1_000_000;
 
 /// Rounded up.
@@ -197,7 +192,7 @@ impl OfficialError {
     }
 }
 
-/// Makes a small file, durable but for its name.
+/// Creates and syncs a small file, but not its directory entry.
 fn write_file<V: Vfs>(vfs: &V, path: &Path, content: &[u8]) -> Result<(), OfficialError> {
     let failed = || OfficialError::disk(path, "write");
     let mode = OpenMode::CreateNew {
@@ -236,7 +231,6 @@ fn sync_directory<V: Vfs>(vfs: &V, directory: &Path) -> Result<(), OfficialError
     vfs.sync_directory(directory).map_err(failed)
 }
 
-/// An empty directory, whatever an earlier attempt left there.
 fn empty_directory<V: Vfs>(vfs: &V, directory: &Path) -> Result<(), OfficialError> {
     remove_directory(vfs, directory)?;
     vfs.create_directory(directory, kvorum_storage::vfs::DIRECTORY_MODE)
@@ -260,7 +254,7 @@ fn remove_directory<V: Vfs>(vfs: &V, directory: &Path) -> Result<(), OfficialErr
     vfs.remove_directory(directory).map_err(failed())
 }
 
-/// A name with a number that is free: `stem-1`, `stem-2` and so on.
+/// Returns the first unused name of `stem-1`, `stem-2`, and so on.
 fn free_name<V: Vfs>(vfs: &V, directory: &Path, stem: &str) -> Result<String, OfficialError> {
     let mut number = 1_u64;
     loop {

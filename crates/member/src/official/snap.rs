@@ -1,9 +1,9 @@
 //! `.snap` files: raft snapshots of official servers.
 //!
-//! Up to 3.7 an official server keeps the state of the version 2 API in them: who the members are,
-//! and keys of users if anybody still had some. The newest that the log names is read at a start.
+//! Up to 3.7, etcd stores its v2 store in them: the membership and any client keys. At startup it reads the
+//! newest one that the WAL records.
 //!
-//! A file is a message of a CRC-32C and bytes; the bytes are a raft snapshot, whose data is JSON.
+//! A file is a protobuf with a CRC-32C and an encoded Raft snapshot, whose data is JSON.
 //!
 //! Source: etcd v3.7.1, `server/etcdserver/api/snap/snapshotter.go`,
 //! `server/etcdserver/api/v2store/store.go` (`Save`, `Recovery`).
@@ -15,10 +15,8 @@ use prost::Message;
 
 use crate::backend::StoreError;
 
-/// The end of the name of a file.
 pub(super) const SUFFIX: &str = ".snap";
 
-/// The message that a file is.
 #[derive(Clone, PartialEq, Message)]
 struct Envelope {
     #[prost(uint32, optional, tag = "1")]
@@ -27,37 +25,35 @@ struct Envelope {
     data: Option<Bytes>,
 }
 
-/// What is wrong with a file.
+/// Reasons a `.snap` file is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapDamage {
-    /// It is no message, or its snapshot is none.
+    /// The envelope or the snapshot is invalid protobuf.
     #[error("offset 0: {0}")]
     Message(#[from] prost::DecodeError),
-    /// Its bytes are not those that were written.
+    /// The checksum does not match.
     #[error("offset 0: checksum {found:#010x}, expected {expected:#010x}")]
     Checksum {
-        /// That of the bytes.
+        /// The computed checksum.
         found: u32,
-        /// What the file says.
+        /// The stored checksum.
         expected: u32,
     },
-    /// The state of the version 2 API is unreadable.
+    /// The v2 store cannot be decoded.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
 
-/// The name of the file at this entry.
 pub(super) fn file_name(term: Term, index: LogIndex) -> String {
     format!("{:016x}-{:016x}{SUFFIX}", term.0, index.0)
 }
 
-/// The name of a database that was received from a leader and not taken up yet.
+/// The name of a database that etcd has received from a leader but not yet installed.
 pub(super) fn received_name(index: LogIndex) -> String {
     format!("{:016x}.snap.db", index.0)
 }
 
-/// The state of the version 2 API in a file. Empty in files of snapshots that releases of ours up to 0.1
-/// sent: they left it out.
+/// Empty for snapshots sent by Kvorum 0.1 and older, which omitted the v2 store.
 ///
 /// # Errors
 ///
@@ -72,7 +68,6 @@ pub(super) fn v2_state(file: Bytes) -> Result<Bytes, SnapDamage> {
     Ok(raftpb::Snapshot::decode(data)?.data.unwrap_or_default())
 }
 
-/// The file of a raft snapshot.
 pub(super) fn encode(snapshot: &raftpb::Snapshot) -> Vec<u8> {
     let data = snapshot.encode_to_vec();
     let envelope = Envelope {

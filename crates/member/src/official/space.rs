@@ -1,7 +1,6 @@
-//! Whether the disk has free space for the files that are about to be made.
+//! Checks free disk space before a conversion.
 //!
-//! A copy that fills the disk would leave no server able to start on the directory, neither ours nor
-//! the official one. So it is checked before the first byte is written.
+//! A conversion that filled the disk would leave neither Kvorum nor etcd able to start.
 
 use std::path::Path;
 
@@ -12,11 +11,10 @@ use super::OfficialError;
 use crate::backend::import::{Changes, ImportError};
 use crate::disk_space::free_bytes_min;
 
-/// Bytes that a change takes in our files beside the stored pair and a second copy of its key, at most.
+/// Maximum overhead per record in a segment, besides the encoded pair and a second copy of its key.
 const RECORD_BYTES: u64 = 80;
 
-/// Checks that a disk can take files of so many bytes in this directory and has enough left for a
-/// server to run. A server of either kind allocates the next file of its log when it starts.
+/// Checks that `files_bytes` fit and leave enough for a server to start, which preallocates a WAL file.
 pub(super) fn check<V: Vfs>(
     vfs: &V,
     directory: &Path,
@@ -35,7 +33,7 @@ pub(super) fn check<V: Vfs>(
     })
 }
 
-/// The same for the state that this database becomes, with log entries of so many bytes behind it.
+/// Checks the space for importing `database` and replaying `entries_bytes` of log.
 pub(super) fn check_for_state<V: Vfs, S: Source>(
     vfs: &V,
     directory: &Path,
@@ -43,8 +41,7 @@ pub(super) fn check_for_state<V: Vfs, S: Source>(
     database: &Reader<S>,
     entries_bytes: u64,
 ) -> Result<(), OfficialError> {
-    // Never less than the state takes, and known at once. A database can have many free pages
-    // though, so that it is only enough to say yes.
+    // Try a cheap upper bound first. It may be far too high, because it includes free pages.
     let bound_bytes = database.image_bytes().saturating_add(entries_bytes);
     if check(vfs, directory, bound_bytes.saturating_mul(2)).is_ok() {
         return Ok(());
@@ -53,7 +50,7 @@ pub(super) fn check_for_state<V: Vfs, S: Source>(
     check(vfs, directory, state_bytes.saturating_add(entries_bytes))
 }
 
-/// Bytes that the history of a database takes in our files, at most.
+/// An upper bound.
 fn state_bytes<S: Source>(database: &Reader<S>) -> Result<u64, ImportError> {
     let mut changes = match Changes::new(database) {
         // The database of a server that never applied anything.

@@ -1,4 +1,4 @@
-//! An official member's directory becomes ours, in place.
+//! Converts etcd's data directory to our format, in place.
 
 use std::path::{Path, PathBuf};
 
@@ -26,38 +26,37 @@ use crate::legacy_v2::has_v2_store;
 
 /// Where an official server keeps its state, below `member`.
 const SNAP: &str = "snap";
-/// The database in it.
 const DATABASE: &str = "db";
-/// Where we keep ours.
+/// Our state directory.
 pub(super) const STATE: &str = "state";
-/// The state that is being made.
+/// Staging name of the state directory.
 const NEW_STATE: &str = "state.new";
 /// The state that is being replaced.
 const OLD_STATE: &str = "state.old";
-/// What `snap` is called when it was taken over, before the number.
+/// After a takeover, `snap` is kept as `official-N`.
 const KEPT: &str = "official";
 
-/// What became of the official files.
+/// The outcome of a takeover.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Taking {
-    /// They are our state now.
+    /// etcd's database was imported.
     Over(TakenOver),
-    /// Ours is as new as they are, or newer. They were only moved, to this place.
+    /// Our state is at least as new, so etcd's files were only moved to this path.
     Aside(PathBuf),
 }
 
-/// What was taken over.
+/// Details of an imported database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TakenOver {
-    /// The database that it came from, by the name that it had.
+    /// The original path of the database.
     pub database: PathBuf,
-    /// The version that the database or its cluster had; none in a cluster that never decided.
+    /// Its storage or cluster version, if it had one.
     pub version: Option<Version>,
     /// The last entry in the database.
     pub applied: LogIndex,
     /// Entries of the log that were applied to it.
     pub replayed: u64,
-    /// Changes that the database held.
+    /// Number of key records imported.
     pub changes: u64,
     /// The store revision now.
     pub revision: i64,
@@ -65,8 +64,7 @@ pub struct TakenOver {
     pub kept: PathBuf,
 }
 
-/// Clears away what an interrupted attempt left behind and counts for nothing. To be called before
-/// every start.
+/// Removes leftovers of an interrupted conversion. Must run before every start.
 ///
 /// # Errors
 ///
@@ -85,7 +83,6 @@ pub fn settle<V: Vfs>(vfs: &V, member: &Path) -> Result<(), OfficialError> {
     remove_directory(vfs, &member.join(NEW_SNAP))
 }
 
-/// Moves the official files to a name of their own.
 fn set_aside<V: Vfs>(vfs: &V, member: &Path) -> Result<PathBuf, OfficialError> {
     let kept = member.join(free_name(vfs, member, KEPT)?);
     rename(vfs, &member.join(SNAP), &kept)?;
@@ -93,12 +90,12 @@ fn set_aside<V: Vfs>(vfs: &V, member: &Path) -> Result<PathBuf, OfficialError> {
     Ok(kept)
 }
 
-/// Takes the database in `member/snap` over into `member/state`. `recovered` is what the log says;
-/// the log is open and locked, so that no server uses the directory.
+/// Imports the database in `member/snap` into `member/state`. The caller must hold the lock on the WAL that
+/// `recovered` was read from.
 ///
 /// # Errors
 ///
-/// [`OfficialError`]. Nothing that counts was changed then.
+/// [`OfficialError`]. Existing data is left unchanged.
 pub fn take_over<V: Vfs>(
     vfs: &V,
     member: &Path,
@@ -129,20 +126,20 @@ pub fn take_over<V: Vfs>(
     let entries_bytes = entries.iter().map(|entry| entry.data().len() as u64).sum();
     space::check_for_state(vfs, member, &database.path, &database.reader, entries_bytes)?;
     let kept = member.join(free_name(vfs, member, KEPT)?);
-    let taken = make_state(vfs, member, database, entries, local);
-    // The first error is the one to tell. What is left in spite of this, the next start removes.
-    let taken = taken.inspect_err(|_| {
+    let report = make_state(vfs, member, database, entries, local);
+    // Report the original error. If cleanup fails, the next start repeats it.
+    let report = report.inspect_err(|_| {
         let _ = remove_directory(vfs, &member.join(NEW_STATE));
     })?;
     put_in_place(vfs, member, &kept).inspect_err(|_| {
         let _ = undo(vfs, member, &kept);
     })?;
-    // What fails here is done again by the next start.
+    // On failure, the next start retries.
     let _ = settle(vfs, member);
-    Ok(Taking::Over(TakenOver { kept, ..taken }))
+    Ok(Taking::Over(TakenOver { kept, ..report }))
 }
 
-/// Writes a database and the entries behind it as a state of ours, in a directory of its own.
+/// Imports the database, replays `entries`, and writes a checkpoint to the staging directory.
 fn make_state<V: Vfs>(
     vfs: &V,
     member: &Path,
@@ -152,8 +149,8 @@ fn make_state<V: Vfs>(
 ) -> Result<TakenOver, OfficialError> {
     let new = member.join(NEW_STATE);
     empty_directory(vfs, &new)?;
-    let mut files = Files::new(Directory::new(vfs.clone(), new.clone()), &[]);
-    let (store, changes) = fill(&database, &mut files, 0)?;
+    let mut writer = Files::new(Directory::new(vfs.clone(), new.clone()), &[]);
+    let (store, changes) = fill(&database, &mut writer, 0)?;
     let file = database.path;
     let applied = database.imported.applied;
     let version = database.version;
@@ -162,11 +159,11 @@ fn make_state<V: Vfs>(
     // The v2 store has these entries already, so an empty one absorbs them.
     let legacy_v2 = apply.cluster().legacy_v2.clone();
     apply.set_legacy_v2(legacy_v2.as_ref().map(|_| Default::default()));
-    replay(&mut apply, entries, &mut files, &file)?;
+    replay(&mut apply, entries, &mut writer, &file)?;
     apply.set_legacy_v2(
         legacy_v2.filter(|store| store.has_data() || has_v2_store(apply.cluster().version)),
     );
-    files.checkpoint(&mut apply)?;
+    writer.checkpoint(&mut apply)?;
 
     write_file(vfs, &new.join(FORMAT_NAME), format_mark().as_bytes())?;
     sync_directory(vfs, &new)?;
@@ -181,7 +178,7 @@ fn make_state<V: Vfs>(
     })
 }
 
-/// Gives the new state its name, and then moves the official files away.
+/// Renames the new state into place, then moves etcd's files aside.
 fn put_in_place<V: Vfs>(vfs: &V, member: &Path, kept: &Path) -> Result<(), OfficialError> {
     let state = member.join(STATE);
     if exists(vfs, &state)? {
@@ -193,8 +190,7 @@ fn put_in_place<V: Vfs>(vfs: &V, member: &Path, kept: &Path) -> Result<(), Offic
     sync_directory(vfs, member)
 }
 
-/// Undoes what [`put_in_place`] has done so far, so that the official server starts on the directory
-/// and finds its disk no fuller than before.
+/// Reverts a partial `switch_to_new_state` and frees its space, so that etcd can start again.
 fn undo<V: Vfs>(vfs: &V, member: &Path, kept: &Path) -> Result<(), OfficialError> {
     let [snap, state, new, old] = [SNAP, STATE, NEW_STATE, OLD_STATE].map(|name| member.join(name));
     if exists(vfs, kept)? {
@@ -211,19 +207,19 @@ fn undo<V: Vfs>(vfs: &V, member: &Path, kept: &Path) -> Result<(), OfficialError
     remove_directory(vfs, &new)
 }
 
-/// An open database and what it says beside its keys.
+/// An open etcd database and its metadata.
 pub(super) struct Database<F> {
     path: PathBuf,
     reader: Reader<F>,
     pub(super) imported: Imported,
     version: Option<Version>,
-    /// Its server takes the members from somewhere else.
+    /// Such releases read the membership from the v2 store.
     is_before_3_6: bool,
 }
 
 impl<F: kvorum_storage::vfs::VfsFile> Database<F> {
-    /// The database that goes with the log: the one in use, or one that was received from a leader
-    /// and not taken up yet.
+    /// Opens the database that matches the WAL: the current one, or a received snapshot that etcd had not
+    /// installed yet.
     ///
     /// Source: etcd v3.7.1, `server/storage/backend.go` (`RecoverSnapshotBackend`).
     fn open<V: Vfs<File = F>>(
@@ -248,10 +244,9 @@ impl<F: kvorum_storage::vfs::VfsFile> Database<F> {
         Self::of(path, reader)
     }
 
-    /// What an open file says.
     pub(super) fn of(path: PathBuf, reader: Reader<F>) -> Result<Self, OfficialError> {
         let mut imported = match Imported::read(&reader) {
-            // A server that ends before it has applied anything leaves an empty one.
+            // etcd leaves an empty database if it exits before applying anything.
             Err(ImportError::NoBucket(_)) => Imported::default(),
             read => read.map_err(OfficialError::database(&path))?,
         };
@@ -259,7 +254,7 @@ impl<F: kvorum_storage::vfs::VfsFile> Database<F> {
         let written = imported.storage_version.as_deref();
         let version = written.and_then(|text| text.parse().ok());
         let version = version.or(imported.cluster.version);
-        // A file says that it is of 3.7 once we have taken it over.
+        // After the takeover, our own storage version applies.
         imported.storage_version = None;
         Ok(Self {
             path,
@@ -270,8 +265,7 @@ impl<F: kvorum_storage::vfs::VfsFile> Database<F> {
         })
     }
 
-    /// Refuses what cannot be served as it was meant. The term of the last entry, which databases
-    /// before 3.5 do not tell.
+    /// Returns the term of the last applied entry, which databases before 3.5 do not record.
     fn check(&self, recovered: &Recovered) -> Result<Term, OfficialError> {
         let file = || self.path.clone();
         for version in [self.version, self.imported.cluster.version] {
@@ -284,8 +278,8 @@ impl<F: kvorum_storage::vfs::VfsFile> Database<F> {
         let start = LogIndex(recovered.snapshot.index());
         let end = LogIndex(start.0 + recovered.entries.len() as u64);
         let applied = self.imported.applied;
-        let told = self.imported.term;
-        let term = term_at(recovered, applied).filter(|term| told.0 == 0 || *term == told);
+        let stored_term = self.imported.term;
+        let term = term_at(recovered, applied).filter(|term| stored_term.0 == 0 || *term == stored_term);
         let Some(term) = term else {
             return Err(OfficialError::OtherLog {
                 file: file(),
@@ -297,8 +291,7 @@ impl<F: kvorum_storage::vfs::VfsFile> Database<F> {
         Ok(term)
     }
 
-    /// Corrects the members if the database is of a release that
-    /// does not use them itself.
+    /// Before 3.6, the membership in the database may be stale.
     fn correct_members<V: Vfs>(
         &mut self,
         vfs: &V,
@@ -326,12 +319,12 @@ impl<F: kvorum_storage::vfs::VfsFile> Database<F> {
             let entries = &recovered.entries[..applied.min(recovered.entries.len())];
             let members = membership::after(members, entries);
             let last_term = recovered.entries.last().map(|entry| Term(entry.term()));
-            let roster = &mut self.imported.cluster.roster;
-            // Behind the founding entries alone nobody has published anything yet: what a restored database says
-            // of its members is about the old cluster, perhaps under the same IDs.
-            *roster = match last_term.unwrap_or(start_term) <= Term(FOUNDING_TERM) {
+            let membership = &mut self.imported.cluster.roster;
+            // With only founding entries, no member has published its attributes yet. Any in the database
+            // belong to the cluster before a restore, possibly under the same IDs.
+            *membership = match last_term.unwrap_or(start_term) <= Term(FOUNDING_TERM) {
                 true => members,
-                false => membership::corrected(roster, &members),
+                false => membership::corrected(membership, &members),
             };
         }
         Ok(())
@@ -350,11 +343,11 @@ fn term_at(recovered: &Recovered, index: LogIndex) -> Option<Term> {
     }
 }
 
-/// Streams the history of a database into files, and raises its revision by so much; what is below
-/// is compacted then. How many changes it had.
+/// Streams the key history into segments and returns the store and its record count. A positive
+/// `bump_revision` raises the revision and compacts everything below.
 pub(super) fn fill<F: kvorum_storage::vfs::VfsFile, V: Vfs>(
     database: &Database<F>,
-    files: &mut Files<V>,
+    writer: &mut Files<V>,
     bump_revision: i64,
 ) -> Result<(Store, u64), OfficialError> {
     let Database {
@@ -376,7 +369,7 @@ pub(super) fn fill<F: kvorum_storage::vfs::VfsFile, V: Vfs>(
             .map_err(failed)?;
         count += 1;
         last = change.revision.main;
-        files.write(&mut store)?;
+        writer.write(&mut store)?;
     }
     let mut compacted = imported.compact_revision();
     if bump_revision > 0 {
@@ -388,11 +381,10 @@ pub(super) fn fill<F: kvorum_storage::vfs::VfsFile, V: Vfs>(
     store
         .finish_import(imported.current_revision(last), compacted)
         .map_err(|damage| failed(damage.into()))?;
-    files.write(&mut store)?;
+    writer.write(&mut store)?;
     Ok((store, count))
 }
 
-/// The committed entries behind an index.
 fn behind(recovered: &Recovered, applied: LogIndex) -> Vec<Entry> {
     let commit = recovered.hard_state.commit();
     let entries = recovered.entries.iter();
@@ -405,10 +397,10 @@ fn behind(recovered: &Recovered, applied: LogIndex) -> Vec<Entry> {
 fn replay<V: Vfs>(
     apply: &mut Apply,
     entries: Vec<Entry>,
-    files: &mut Files<V>,
+    writer: &mut Files<V>,
     file: &Path,
 ) -> Result<(), OfficialError> {
-    /// Entries that are applied between two looks at the files.
+    /// Entries applied between segment writes.
     const BATCH: usize = 1000;
     let mut entries = entries.into_iter().peekable();
     while entries.peek().is_some() {
@@ -419,7 +411,7 @@ fn replay<V: Vfs>(
                 return Err(OfficialError::Entry { file, reason });
             }
         }
-        files.write(apply.store_mut())?;
+        writer.write(apply.store_mut())?;
     }
     Ok(())
 }

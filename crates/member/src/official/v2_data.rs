@@ -32,28 +32,28 @@ pub(super) fn read<V: Vfs>(
     directory: &Path,
     recovered: &Recovered,
     database: &Imported,
-    wanted: V2Data,
+    policy: V2Data,
 ) -> Result<Option<Arc<LegacyStore>>, OfficialError> {
     let start = &recovered.snapshot;
     let file = directory.join(snap::file_name(Term(start.term()), LogIndex(start.index())));
-    let (mut store, mut roster) = Default::default();
+    let (mut store, mut membership) = Default::default();
     if start.index() > 0 && exists(vfs, &file)? {
-        (store, roster) = decode(read_file(vfs, &file)?)
+        (store, membership) = decode(read_file(vfs, &file)?)
             .map_err(|damage| OfficialError::Snap { file, damage })?;
     }
     let version = database.cluster.version;
     let committed = recovered.hard_state.commit().max(database.applied.0);
     let mut has_unapplied_writes = false;
     for entry in &recovered.entries {
-        if let Some(effect) = V2Effect::of(entry, &roster) {
+        if let Some(effect) = V2Effect::of(entry, &membership) {
             has_unapplied_writes |= effect.is_write() && entry.index() > database.applied.0;
             if entry.index() <= committed {
                 effect.apply(&mut store, version);
             }
         }
-        roster = membership::after(roster, std::slice::from_ref(entry));
+        membership = membership::after(membership, std::slice::from_ref(entry));
     }
-    if wanted == V2Data::Keep && has_v2_store(version) {
+    if policy == V2Data::Keep && has_v2_store(version) {
         return Ok(Some(store));
     }
     if has_unapplied_writes || LegacyStore::has_data(&store) {

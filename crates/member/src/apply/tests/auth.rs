@@ -18,21 +18,21 @@ fn add_user(name: &str, plaintext: &str) -> Payload {
 }
 
 fn with_authentication() -> World {
-    let mut world = World::new();
-    world.done(add_user("root", ""));
-    world.done(add_user("ann", ""));
+    let mut fixture = World::new();
+    fixture.done(add_user("root", ""));
+    fixture.done(add_user("ann", ""));
     let (user, role) = ("root".to_owned(), "root".to_owned());
-    world.done(Payload::AuthUserGrantRole(AuthUserGrantRoleRequest {
+    fixture.done(Payload::AuthUserGrantRole(AuthUserGrantRoleRequest {
         user,
         role,
     }));
-    world.done(Payload::AuthEnable(AuthEnableRequest {}));
-    world.effects.clear();
-    world
+    fixture.done(Payload::AuthEnable(AuthEnableRequest {}));
+    fixture.effects.clear();
+    fixture
 }
 
 fn error_as(
-    world: &mut World,
+    fixture: &mut World,
     name: &str,
     revision: u64,
     payload: Payload,
@@ -42,7 +42,7 @@ fn error_as(
         id: 0,
         payload: Some(payload),
     };
-    world
+    fixture
         .entry(EntryType::EntryNormal, request.encode_to_vec())
         .unwrap()
         .err()
@@ -50,7 +50,7 @@ fn error_as(
 
 #[test]
 fn entries_are_checked_against_the_user_in_their_header() {
-    let mut world = with_authentication();
+    let mut fixture = with_authentication();
     for (name, revision, error) in [
         ("", 0, Some(RequestError::UserEmpty)),
         ("root", 3, Some(RequestError::AuthOldRevision)),
@@ -59,18 +59,18 @@ fn entries_are_checked_against_the_user_in_their_header() {
         ("root", 4, None),
     ] {
         assert_eq!(
-            error_as(&mut world, name, revision, Payload::Put(put("k", "v"))),
+            error_as(&mut fixture, name, revision, Payload::Put(put("k", "v"))),
             error
         );
-        assert_eq!(world.value("k").is_some(), error.is_none());
+        assert_eq!(fixture.value("k").is_some(), error.is_none());
     }
 }
 
 #[test]
 fn plaintext_password_of_an_old_entry_gets_the_same_hash_on_every_member() {
-    let [one, other] = [World::new(), World::new()].map(|mut world| {
-        world.done(add_user("ann", "secret"));
-        world
+    let [one, other] = [World::new(), World::new()].map(|mut fixture| {
+        fixture.done(add_user("ann", "secret"));
+        fixture
             .apply
             .cluster()
             .auth
@@ -85,13 +85,13 @@ fn plaintext_password_of_an_old_entry_gets_the_same_hash_on_every_member() {
 
 #[test]
 fn tokens_are_revoked_before_the_view_is_published() {
-    let mut world = with_authentication();
+    let mut fixture = with_authentication();
     let delete = Payload::AuthUserDelete(AuthUserDeleteRequest {
         name: "ann".to_owned(),
     });
-    assert_eq!(error_as(&mut world, "root", 4, delete), None);
+    assert_eq!(error_as(&mut fixture, "root", 4, delete), None);
     assert!(matches!(
-        world.effects[..],
+        fixture.effects[..],
         [
             Effect::Tokens(TokenChange::RevokeUser(_)),
             Effect::Published(_),
@@ -100,7 +100,7 @@ fn tokens_are_revoked_before_the_view_is_published() {
     ));
 
     let mut behind = with_authentication();
-    behind.input(Input::Install(Box::new(world.apply)));
+    behind.input(Input::Install(Box::new(fixture.apply)));
     assert!(matches!(
         behind.effects[..],
         [
@@ -113,25 +113,25 @@ fn tokens_are_revoked_before_the_view_is_published() {
 
 #[test]
 fn login_without_a_secret_issues_no_token() {
-    let mut world = with_authentication();
+    let mut fixture = with_authentication();
     for (secret, tokens) in [("", 0), ("abc", 1)] {
-        world.done(Payload::Authenticate(InternalAuthenticateRequest {
+        fixture.done(Payload::Authenticate(InternalAuthenticateRequest {
             name: "ann".to_owned(),
             simple_token: secret.to_owned(),
             password: String::new(),
         }));
-        assert_eq!(world.news().len(), tokens);
+        assert_eq!(fixture.news().len(), tokens);
     }
 }
 
 #[test]
 fn entry_digest_shows_a_change_to_users_that_only_one_member_made() {
     let [made, refused] = ["bob", "ann"].map(|existing| {
-        let mut world = World::new();
-        world.done(add_user(existing, ""));
-        world.request(add_user("ann", ""));
-        let last = EntrySpan::single(world.apply.applied());
-        world.apply.trail().digest(last).unwrap().sums
+        let mut fixture = World::new();
+        fixture.done(add_user(existing, ""));
+        fixture.request(add_user("ann", ""));
+        let last = EntrySpan::single(fixture.apply.applied());
+        fixture.apply.trail().digest(last).unwrap().sums
     });
     assert_eq!(made.log, refused.log);
     assert_ne!(made.state, refused.state);

@@ -1,4 +1,4 @@
-//! Membership, versions, downgrades, the state of users.
+//! Tests for membership, cluster version, downgrades and auth status.
 
 use kvorum_proto::etcdserverpb::AuthStatusRequest;
 use kvorum_proto::membershippb::{
@@ -17,22 +17,22 @@ fn wire(change: &Change) -> ConfChange {
     change.to_wire(0, &Roster::new())
 }
 
-/// Hands an entry in that no correct member proposes; returns the reason for the stop.
+/// Applies an invalid entry and returns the fatal error message.
 #[track_caller]
-fn stops(world: &mut World, kind: EntryType, data: Vec<u8>) -> String {
-    let applied = world.apply.applied();
-    assert_eq!(world.entry(kind, data), None);
-    assert_eq!(world.apply.applied(), applied, "the entry is not applied");
-    let Some(Effect::Stop(reason)) = world.news().pop() else {
-        panic!("no stop")
+fn stops(fixture: &mut World, kind: EntryType, data: Vec<u8>) -> String {
+    let applied = fixture.apply.applied();
+    assert_eq!(fixture.entry(kind, data), None);
+    assert_eq!(fixture.apply.applied(), applied, "the entry is not applied");
+    let Some(Effect::Stop(reason)) = fixture.news().pop() else {
+        panic!("expected a Stop effect")
     };
     reason
 }
 
 #[test]
 fn membership_changes_are_answered_with_all_members() {
-    let mut world = World::new();
-    let added = world.conf_change(&wire(&Change::Add(member(2))));
+    let mut fixture = World::new();
+    let added = fixture.conf_change(&wire(&Change::Add(member(2))));
     let Ok(Response::MemberAdd {
         member: new,
         members,
@@ -41,43 +41,43 @@ fn membership_changes_are_answered_with_all_members() {
         panic!("{added:?}")
     };
     assert_eq!((new.id, members.len()), (2, 1));
-    world.conf_change(&wire(&Change::Add(member(1)))).unwrap();
-    let removed = world.conf_change(&wire(&Change::Remove(MemberId(2))));
+    fixture.conf_change(&wire(&Change::Add(member(1)))).unwrap();
+    let removed = fixture.conf_change(&wire(&Change::Remove(MemberId(2))));
     let Ok(Response::Members(members)) = removed else {
         panic!("{removed:?}")
     };
     assert_eq!(members[0].id, 1);
-    let again = world.conf_change(&wire(&Change::Add(member(2))));
+    let again = fixture.conf_change(&wire(&Change::Add(member(2))));
     assert_eq!(
         again,
         Err(RequestError::MemberNotFound),
-        "a removed id never comes back"
+        "a removed ID must not be reused"
     );
-    let news = world.news();
-    let last = &news[news.len() - 1];
+    let effects = fixture.news();
+    let last = &effects[effects.len() - 1];
     assert!(
         matches!(last, Effect::ConfChanged { change, .. } if change.node_id() == 0),
         "{last:?}"
     );
-    let told = news
+    let conf_changes = effects
         .iter()
         .filter(|effect| matches!(effect, Effect::ConfChanged { .. }));
     assert_eq!(
-        told.count(),
+        conf_changes.count(),
         4,
-        "consensus hears of every change, refused or not"
+        "consensus must be notified of rejected changes too"
     );
 }
 
 #[test]
 fn a_member_hears_of_its_own_removal() {
-    let mut world = World::new();
-    world
+    let mut fixture = World::new();
+    fixture
         .conf_change(&wire(&Change::Add(member(THIS.0))))
         .unwrap();
-    world.conf_change(&wire(&Change::Remove(THIS))).unwrap();
+    fixture.conf_change(&wire(&Change::Remove(THIS))).unwrap();
     assert!(
-        world
+        fixture
             .news()
             .iter()
             .any(|effect| matches!(effect, Effect::Removed))
@@ -86,8 +86,8 @@ fn a_member_hears_of_its_own_removal() {
 
 #[test]
 fn members_publish_themselves() {
-    let mut world = World::new();
-    world.conf_change(&wire(&Change::Add(member(1)))).unwrap();
+    let mut fixture = World::new();
+    fixture.conf_change(&wire(&Change::Add(member(1)))).unwrap();
     let attributes = Attributes {
         name: "m1".to_owned(),
         client_urls: vec!["http://c".to_owned()],
@@ -99,9 +99,9 @@ fn members_publish_themselves() {
             member_attributes,
         })
     };
-    assert_eq!(world.done(publish(1)), Response::Done { revision: 1 });
+    assert_eq!(fixture.done(publish(1)), Response::Done { revision: 1 });
     assert!(
-        world
+        fixture
             .apply
             .cluster()
             .roster
@@ -110,53 +110,53 @@ fn members_publish_themselves() {
             .is_started()
     );
     let reason = stops(
-        &mut world,
+        &mut fixture,
         EntryType::EntryNormal,
         request(FIRST, publish(9)),
     );
     assert_eq!(
         reason,
-        "log entry 3: member 9 publishes itself and is unknown"
+        "log entry 3: cannot set attributes of unknown member 9"
     );
 }
 
 #[test]
 fn versions_and_downgrades_are_written_down() {
-    let mut world = World::new();
+    let mut fixture = World::new();
     let version = |text: &str| {
         Payload::ClusterVersionSet(ClusterVersionSetRequest {
             ver: text.to_owned(),
         })
     };
-    world.done(version("3.7.0"));
-    assert_eq!(world.apply.cluster().version, Some(CLUSTER_VERSION));
+    fixture.done(version("3.7.0"));
+    assert_eq!(fixture.apply.cluster().version, Some(CLUSTER_VERSION));
     let downgrade = |enabled| {
         Payload::DowngradeInfoSet(DowngradeInfoSetRequest {
             enabled,
             ver: "3.6.0".to_owned(),
         })
     };
-    world.done(downgrade(true));
+    fixture.done(downgrade(true));
     assert_eq!(
-        world.apply.cluster().downgrade.target.as_deref(),
+        fixture.apply.cluster().downgrade.target.as_deref(),
         Some("3.6.0")
     );
-    world.done(downgrade(false));
-    assert_eq!(world.apply.cluster().downgrade.target, None);
+    fixture.done(downgrade(false));
+    assert_eq!(fixture.apply.cluster().downgrade.target, None);
     for (text, reason) in [
         (
             "3.8.0",
-            "the cluster has version 3.8.0, and this member only 3.7.1",
+            "cluster version 3.8.0 is newer than server version 3.7.1",
         ),
         (
             "seven",
-            r#"cluster version "seven" is not a version of three numbers"#,
+            r#"cluster version "seven" is not in major.minor.patch format"#,
         ),
     ] {
-        let mut world = World::new();
+        let mut fixture = World::new();
         let data = request(FIRST, version(text));
         let expected = format!("log entry 1: {reason}");
-        assert_eq!(stops(&mut world, EntryType::EntryNormal, data), expected);
+        assert_eq!(stops(&mut fixture, EntryType::EntryNormal, data), expected);
     }
 }
 
@@ -189,30 +189,30 @@ fn entries_that_no_correct_member_proposes_stop_the_process() {
         ..ConfChange::default()
     };
     for (kind, data, start) in [
-        (EntryNormal, vec![0xff; 4], "request does not decode"),
+        (EntryNormal, vec![0xff; 4], "cannot decode request"),
         (EntryNormal, empty, "the request is unknown"),
         (
             EntryConfChange,
             vec![0xff; 4],
-            "configuration change does not decode",
+            "cannot decode configuration change",
         ),
         (
             EntryConfChange,
             no_json.encode_to_vec(),
             "context of a configuration change",
         ),
-        (EntryConfChangeV2, vec![1], "kind 2 of entry is unknown"),
+        (EntryConfChangeV2, vec![1], "unknown entry type 2"),
     ] {
-        let mut world = World::new();
-        let reason = stops(&mut world, kind, data);
+        let mut fixture = World::new();
+        let reason = stops(&mut fixture, kind, data);
         let expected = format!("log entry 1: {start}");
         assert!(reason.starts_with(&expected), "{reason}");
-        world
+        fixture
             .apply
             .input(Input::Committed(vec![entry(1, EntryNormal, Vec::new())]));
         assert!(
-            world.apply.take_effect().is_none(),
-            "nothing is taken after a stop"
+            fixture.apply.take_effect().is_none(),
+            "inputs must be ignored after a stop"
         );
     }
 }
@@ -227,8 +227,8 @@ fn members_of_old_releases_publish_themselves_without_an_envelope() {
         val: val.to_owned(),
         ..Request::default()
     };
-    let mut world = World::new();
-    world.conf_change(&wire(&Change::Add(member(0xa)))).unwrap();
+    let mut fixture = World::new();
+    fixture.conf_change(&wire(&Change::Add(member(0xa)))).unwrap();
     let attributes = r#"{"name":"ten","clientURLs":["http://c:1"]}"#;
     for request in [
         request("PUT", "/0/members/a/attributes", attributes),
@@ -236,15 +236,15 @@ fn members_of_old_releases_publish_themselves_without_an_envelope() {
         request("SYNC", "", ""),
         request("QGET", "", ""),
     ] {
-        let applied = world.apply.applied();
-        world.entry(EntryType::EntryNormal, request.encode_to_vec());
-        assert!(world.apply.applied() > applied, "{request:?}");
+        let applied = fixture.apply.applied();
+        fixture.entry(EntryType::EntryNormal, request.encode_to_vec());
+        assert!(fixture.apply.applied() > applied, "{request:?}");
     }
-    let cluster = world.apply.cluster();
+    let cluster = fixture.apply.cluster();
     let ten = cluster.roster.member(MemberId(0xa)).unwrap();
     assert_eq!((ten.name.as_str(), ten.client_urls.len()), ("ten", 1));
     assert_eq!(cluster.version.unwrap().to_string(), "3.4.0");
     let user_key = request("PUT", "/1/a", "b").encode_to_vec();
-    let reason = stops(&mut world, EntryType::EntryNormal, user_key);
+    let reason = stops(&mut fixture, EntryType::EntryNormal, user_key);
     assert!(reason.contains("version 2 API"), "{reason}");
 }

@@ -1,4 +1,4 @@
-//! Leases and alarms.
+//! Tests for leases and alarms.
 
 use kvorum_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, CompactionRequest, LeaseCheckpoint, LeaseCheckpointRequest,
@@ -19,41 +19,41 @@ fn revoke(id: i64) -> Payload {
 
 #[test]
 fn grants_are_refused_with_the_official_errors() {
-    let mut world = World::new();
+    let mut fixture = World::new();
     let response = Response::LeaseGrant {
         revision: 1,
         id: LeaseId(-7),
         ttl_seconds: 60,
     };
-    assert_eq!(world.done(grant(-7, 60)), response);
-    assert_eq!(world.refused(grant(-7, 60)), RequestError::LeaseExist);
-    assert_eq!(world.refused(grant(0, 60)), RequestError::LeaseNotFound);
+    assert_eq!(fixture.done(grant(-7, 60)), response);
+    assert_eq!(fixture.refused(grant(-7, 60)), RequestError::LeaseExist);
+    assert_eq!(fixture.refused(grant(0, 60)), RequestError::LeaseNotFound);
     assert_eq!(
-        world.refused(grant(8, 9_000_000_001)),
+        fixture.refused(grant(8, 9_000_000_001)),
         RequestError::LeaseTtlTooLarge
     );
-    world.done(grant(9, 9_000_000_000));
-    assert_eq!(world.refused(revoke(8)), RequestError::LeaseNotFound);
+    fixture.done(grant(9, 9_000_000_000));
+    assert_eq!(fixture.refused(revoke(8)), RequestError::LeaseNotFound);
 }
 
 #[test]
 fn a_revoke_deletes_the_keys_in_order_in_one_revision() {
-    let mut world = World::new();
-    world.grant(7);
-    world.grant(8);
+    let mut fixture = World::new();
+    fixture.grant(7);
+    fixture.grant(8);
     for (key, lease) in [("c", 7), ("a", 7), ("b", 7), ("b", 8), ("d", 7)] {
-        world.done(Payload::Put(put_with(key, lease)));
+        fixture.done(Payload::Put(put_with(key, lease)));
     }
-    world.done(Payload::DeleteRange(delete("d", "")));
-    world.news();
-    assert_eq!(world.done(revoke(7)), Response::LeaseRevoke { revision: 8 });
-    let news = world.news();
+    fixture.done(Payload::DeleteRange(delete("d", "")));
+    fixture.news();
+    assert_eq!(fixture.done(revoke(7)), Response::LeaseRevoke { revision: 8 });
+    let effects = fixture.news();
     let [
         Effect::Events(batch),
         Effect::Lease(lease::Input::Revoked(LeaseId(7))),
-    ] = &news[..]
+    ] = &effects[..]
     else {
-        panic!("{news:?}")
+        panic!("{effects:?}")
     };
     let keys: Vec<_> = batch
         .events
@@ -61,21 +61,21 @@ fn a_revoke_deletes_the_keys_in_order_in_one_revision() {
         .map(|event| event.record.key())
         .collect();
     assert_eq!((batch.revision, keys), (8, vec![&b"a"[..], b"c"]));
-    assert!(world.value("b").is_some());
+    assert!(fixture.value("b").is_some());
 }
 
 #[test]
 fn revoking_a_lease_without_keys_takes_no_revision() {
-    let mut world = World::new();
-    world.grant(7);
-    assert_eq!(world.done(revoke(7)), Response::LeaseRevoke { revision: 1 });
+    let mut fixture = World::new();
+    fixture.grant(7);
+    assert_eq!(fixture.done(revoke(7)), Response::LeaseRevoke { revision: 1 });
 }
 
 #[test]
 fn checkpoints_are_written_up_to_the_first_missing_lease() {
-    let mut world = World::new();
-    world.grant(1);
-    world.grant(3);
+    let mut fixture = World::new();
+    fixture.grant(1);
+    fixture.grant(3);
     let checkpoints = [1, 2, 3]
         .map(|id| LeaseCheckpoint {
             id,
@@ -83,16 +83,16 @@ fn checkpoints_are_written_up_to_the_first_missing_lease() {
         })
         .to_vec();
     let request = Payload::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints });
-    assert_eq!(world.refused(request), RequestError::LeaseNotFound);
-    let rest = |id| {
-        world
+    assert_eq!(fixture.refused(request), RequestError::LeaseNotFound);
+    let remaining = |id| {
+        fixture
             .apply
             .grants()
             .lease(LeaseId(id))
             .unwrap()
             .remaining_seconds
     };
-    assert_eq!((rest(1), rest(3)), (5, 0));
+    assert_eq!((remaining(1), remaining(3)), (5, 0));
 }
 
 fn alarm(action: i32, member_id: u64, alarm: i32) -> Payload {
@@ -108,9 +108,9 @@ fn alarms_are_raised_listed_and_cleared() {
     const GET: i32 = 0;
     const ACTIVATE: i32 = 1;
     const DEACTIVATE: i32 = 2;
-    let mut world = World::new();
+    let mut fixture = World::new();
     let mut check = |action, member, kind, expected: &[(u64, i32)], changes: bool| {
-        let response = world.done(alarm(action, member, kind));
+        let response = fixture.done(alarm(action, member, kind));
         let Response::Alarm {
             alarms,
             revision: 1,
@@ -123,7 +123,7 @@ fn alarms_are_raised_listed_and_cleared() {
             .map(|a: &AlarmMember| (a.member_id, a.alarm))
             .collect();
         assert_eq!(found, expected);
-        let changed = world
+        let changed = fixture
             .news()
             .iter()
             .any(|e| matches!(e, Effect::AlarmsChanged));
@@ -144,14 +144,14 @@ fn alarms_are_raised_listed_and_cleared() {
 #[test]
 fn alarms_refuse_requests_until_they_are_cleared() {
     let txn = |request| Payload::Txn(then(vec![request]));
-    let costly = || {
+    let adding_data = || {
         vec![
             Payload::Put(put("a", "1")),
             txn(Request::RequestPut(put("a", "1"))),
             grant(9, 60),
         ]
     };
-    let free = || {
+    let adding_no_data = || {
         vec![
             txn(Request::RequestRange(range("a", 0))),
             Payload::Range(range("a", 0)),
@@ -163,26 +163,26 @@ fn alarms_refuse_requests_until_they_are_cleared() {
             }),
         ]
     };
-    let mut world = World::new();
-    world.grant(7);
-    world.done(alarm(1, 99, 1));
-    for request in costly() {
-        assert_eq!(world.refused(request), RequestError::NoSpace);
+    let mut fixture = World::new();
+    fixture.grant(7);
+    fixture.done(alarm(1, 99, 1));
+    for request in adding_data() {
+        assert_eq!(fixture.refused(request), RequestError::NoSpace);
     }
-    world.done(alarm(1, 99, 2));
-    for request in costly().into_iter().chain(free()) {
-        assert_eq!(world.refused(request), RequestError::Corrupt);
+    fixture.done(alarm(1, 99, 2));
+    for request in adding_data().into_iter().chain(adding_no_data()) {
+        assert_eq!(fixture.refused(request), RequestError::Corrupt);
     }
-    world.done(alarm(2, 99, 2));
-    for request in free() {
-        world.done(request);
+    fixture.done(alarm(2, 99, 2));
+    for request in adding_no_data() {
+        fixture.done(request);
     }
     assert_eq!(
-        world.refused(Payload::Put(put("a", "1"))),
+        fixture.refused(Payload::Put(put("a", "1"))),
         RequestError::NoSpace
     );
-    world.done(alarm(2, 99, 1));
-    for request in costly() {
-        world.done(request);
+    fixture.done(alarm(2, 99, 1));
+    for request in adding_data() {
+        fixture.done(request);
     }
 }

@@ -1,4 +1,4 @@
-//! The order of effects, reads, gaps in the log.
+//! Tests for effect ordering, reads and gaps in the log.
 
 use kvorum_proto::ids::{LogIndex, Term};
 
@@ -39,12 +39,12 @@ fn a_batch_publishes_once_and_before_everything_that_rests_on_it() {
 
 #[test]
 fn the_noop_of_a_leader_moves_index_and_term_alone() {
-    let mut world = World::new();
-    world.entry(EntryType::EntryNormal, Vec::new());
-    let view = world.apply.read_view();
+    let mut fixture = World::new();
+    fixture.entry(EntryType::EntryNormal, Vec::new());
+    let view = fixture.apply.read_view();
     assert_eq!((view.applied, view.term), (LogIndex(1), Term(2)));
     assert_eq!(view.keys.current_revision(), 1);
-    assert!(world.news().is_empty());
+    assert!(fixture.news().is_empty());
 }
 
 #[test]
@@ -88,17 +88,17 @@ fn replies_are_only_for_requests_of_this_run() {
     let last_run = RequestId(FIRST.0 - 1);
     for (id, waits) in [(FIRST, true), (last_run, false), (other_member, false)] {
         assert_eq!(local().waits_for(id), waits);
-        let mut world = World::new();
+        let mut fixture = World::new();
         let data = request(id, Payload::Put(put("a", "1")));
-        assert_eq!(world.entry(EntryType::EntryNormal, data).is_some(), waits);
-        // Older releases wrote the id beside the header.
+        assert_eq!(fixture.entry(EntryType::EntryNormal, data).is_some(), waits);
+        // Older releases store the ID outside the header.
         let plain = InternalRaftRequest {
             id: id.0,
             payload: Some(Payload::Put(put("a", "1"))),
             header: None,
         };
         assert_eq!(
-            world
+            fixture
                 .entry(EntryType::EntryNormal, plain.encode_to_vec())
                 .is_some(),
             waits
@@ -109,18 +109,18 @@ fn replies_are_only_for_requests_of_this_run() {
 #[test]
 fn the_reported_size_follows_after_a_defragmentation() {
     use kvorum_proto::etcdserverpb::CompactionRequest;
-    let mut world = World::new();
+    let mut fixture = World::new();
     for _ in 0..3 {
-        world.done(Payload::Put(put("a", &"x".repeat(1_000))));
+        fixture.done(Payload::Put(put("a", &"x".repeat(1_000))));
     }
-    let full = world.apply.sizes();
-    world.done(Payload::Compaction(CompactionRequest {
+    let full = fixture.apply.sizes();
+    fixture.done(Payload::Compaction(CompactionRequest {
         revision: 4,
         physical: false,
     }));
-    let compacted = world.apply.sizes();
+    let compacted = fixture.apply.sizes();
     assert!(compacted.in_use_bytes < full.in_use_bytes);
     assert_eq!(compacted.total_bytes, full.total_bytes);
-    world.input(Input::Defragment);
-    assert_eq!(world.apply.sizes().total_bytes, compacted.in_use_bytes);
+    fixture.input(Input::Defragment);
+    assert_eq!(fixture.apply.sizes().total_bytes, compacted.in_use_bytes);
 }

@@ -1,4 +1,4 @@
-//! A small cluster of one: log entries go in, results and effects are looked at.
+//! A fixture that feeds log entries to [`Apply`] and collects its replies and effects.
 
 mod auth;
 mod cluster;
@@ -31,7 +31,6 @@ fn local() -> Local {
     }
 }
 
-/// An entry of the log.
 fn entry(index: u64, kind: EntryType, data: Vec<u8>) -> raftpb::Entry {
     raftpb::Entry {
         r#type: Some(kind as i32),
@@ -41,7 +40,6 @@ fn entry(index: u64, kind: EntryType, data: Vec<u8>) -> raftpb::Entry {
     }
 }
 
-/// The log form of a request.
 fn request(id: RequestId, payload: Payload) -> Vec<u8> {
     let header = RequestHeader {
         id: id.0,
@@ -58,7 +56,7 @@ fn request(id: RequestId, payload: Payload) -> Vec<u8> {
 struct World {
     apply: Apply,
     next_id: u64,
-    /// Everything but replies since it was last looked at.
+    /// Effects other than replies that have not been taken yet.
     effects: Vec<Effect>,
 }
 
@@ -86,7 +84,7 @@ impl World {
                 Effect::Reply { result, .. } => {
                     assert!(
                         reply.replace(result).is_none(),
-                        "one reply for each request"
+                        "more than one reply to a request"
                     );
                 }
                 other => self.effects.push(other),
@@ -103,20 +101,19 @@ impl World {
         )
     }
 
-    /// Applies a request that is carried out.
     #[track_caller]
     fn done(&mut self, payload: Payload) -> Response {
         self.request(payload).expect("a reply").expect("a response")
     }
 
-    /// Applies a request that is refused, and checks that it changed nothing.
+    /// Applies a request that must fail without changing the state.
     #[track_caller]
     fn refused(&mut self, payload: Payload) -> RequestError {
         let before = self.apply.read_view();
         let error = self
             .request(payload)
             .expect("a reply")
-            .expect_err("a refusal");
+            .expect_err("the request should fail");
         let after = self.apply.read_view();
         assert_eq!(
             after.keys.current_revision(),
@@ -135,11 +132,11 @@ impl World {
             .expect("a reply")
     }
 
-    /// The effects since the last look, without those that every batch has.
+    /// Omits the effects that every batch emits.
     fn news(&mut self) -> Vec<Effect> {
-        let mut news = std::mem::take(&mut self.effects);
-        news.retain(|effect| !matches!(effect, Effect::Published(_) | Effect::Applied(_)));
-        news
+        let mut effects = std::mem::take(&mut self.effects);
+        effects.retain(|effect| !matches!(effect, Effect::Published(_) | Effect::Applied(_)));
+        effects
     }
 
     fn revision(&self) -> i64 {

@@ -1,4 +1,4 @@
-//! The same log gives the same state, whatever differs between the members that apply it.
+//! Tests that the same log produces the same state on every member.
 
 use kvorum_mvcc::{SegmentImage, StoreJob};
 use kvorum_proto::etcdserverpb::{
@@ -67,7 +67,6 @@ fn payload() -> impl Strategy<Value = Payload> {
     ]
 }
 
-/// An entry without its index: kind and data.
 fn log_entry() -> impl Strategy<Value = (EntryType, Vec<u8>)> {
     let id = prop_oneof![Just(FIRST.0), Just(FIRST.0 - 1), Just(OTHER.0)];
     let normal = (id, payload())
@@ -87,7 +86,7 @@ fn log_entry() -> impl Strategy<Value = (EntryType, Vec<u8>)> {
 
 const OTHER: RequestId = RequestId(0x1111 << 48 | 7);
 
-/// Applies a log in batches of the given lengths, with steps of removal in between.
+/// Applies a log in batches of the given lengths, with compaction steps in between.
 fn run(log: &[raftpb::Entry], local: Local, batches: &[usize], records_max: usize) -> Apply {
     let mut apply = Apply::new(local);
     let mut rest = log;
@@ -127,7 +126,7 @@ proptest! {
     }
 }
 
-/// Makes the bytes of a segment and opens them; none when nothing is in it.
+/// Returns `None` if the segment would be empty.
 fn make(mut image: SegmentImage) -> Option<Segment> {
     let mut file = Vec::new();
     loop {
@@ -142,7 +141,7 @@ fn make(mut image: SegmentImage) -> Option<Segment> {
     }
 }
 
-/// Writes what the store wants to have written. Files stay as long as the test.
+/// Segments are never deleted during a test.
 fn write(apply: &mut Apply, files: &mut Vec<Segment>) {
     while let Some(job) = apply.store_mut().take_job() {
         if let StoreJob::Write(image) = job {
@@ -154,7 +153,6 @@ fn write(apply: &mut Apply, files: &mut Vec<Segment>) {
     }
 }
 
-/// The state as it comes back from the bytes of a checkpoint.
 fn through_files(apply: &mut Apply, files: &mut Vec<Segment>) -> Apply {
     let sealed = seal(apply);
     write(apply, files);
@@ -232,7 +230,7 @@ proptest! {
     }
 }
 
-/// Worlds of the same length that differ in one thing each.
+/// The logs differ only in their last entry.
 #[test]
 fn the_digest_tells_states_apart() {
     let lease = |id, ttl| Payload::LeaseGrant(LeaseGrantRequest { ttl, id });
@@ -261,7 +259,7 @@ fn the_digest_tells_states_apart() {
             physical: false,
         })
     };
-    let lasts = [
+    let last_requests = [
         Payload::Range(range("a", 0)),
         Payload::Put(put("a", "1")),
         Payload::Put(put_with("a", 1)),
@@ -277,11 +275,11 @@ fn the_digest_tells_states_apart() {
         compaction(1),
     ];
     let mut seen = std::collections::BTreeMap::new();
-    for last in lasts {
-        let mut world = World::new();
-        world.grant(1);
-        world.done(last.clone());
-        let same = seen.insert(world.apply.digest().to_string(), last.clone());
+    for last in last_requests {
+        let mut fixture = World::new();
+        fixture.grant(1);
+        fixture.done(last.clone());
+        let same = seen.insert(fixture.apply.digest().to_string(), last.clone());
         assert_eq!(same, None, "{last:?}");
     }
 }

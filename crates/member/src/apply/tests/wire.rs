@@ -1,4 +1,4 @@
-//! The bytes of responses are those of the messages.
+//! Tests that hand-encoded responses match prost's encoding.
 
 use kvorum_proto::etcdserverpb::{
     self as pb, AlarmMember, ResponseHeader, TxnResponse, response_op,
@@ -118,15 +118,15 @@ fn small_responses_are_messages() {
 
 #[test]
 fn pairs_are_spliced_into_responses() {
-    let mut world = World::new();
-    world.grant(7);
+    let mut fixture = World::new();
+    fixture.grant(7);
     for value in ["1", "2"] {
         let put = PutRequest {
             value: bytes(value),
             prev_kv: true,
             ..put_with("a", 7)
         };
-        let response = world.done(Payload::Put(put));
+        let response = fixture.done(Payload::Put(put));
         let prev_kv = match &response {
             Response::Put(put) => put.previous.as_ref().map(|pair| pair.to_key_value()),
             _ => None,
@@ -135,7 +135,7 @@ fn pairs_are_spliced_into_responses() {
         check(
             &response,
             pb::PutResponse {
-                header: at(world.revision()),
+                header: at(fixture.revision()),
                 prev_kv,
             },
         );
@@ -145,19 +145,19 @@ fn pairs_are_spliced_into_responses() {
         limit: 1,
         ..range("a", 0)
     };
-    let found = world
+    let found = fixture
         .apply
         .read_view()
         .keys
         .range(&all)
         .unwrap()
         .to_message(at(3));
-    check(&world.done(Payload::Range(all)), found.clone());
+    check(&fixture.done(Payload::Range(all)), found.clone());
     let delete = DeleteRangeRequest {
         prev_kv: true,
         ..delete("a", "z")
     };
-    let response = world.done(Payload::DeleteRange(delete));
+    let response = fixture.done(Payload::DeleteRange(delete));
     check(
         &response,
         pb::DeleteRangeResponse {
@@ -171,15 +171,15 @@ fn pairs_are_spliced_into_responses() {
 #[test]
 fn the_parts_of_a_transaction_carry_a_revision_only() {
     use response_op::Response::{ResponseDeleteRange, ResponsePut, ResponseRange, ResponseTxn};
-    let mut world = World::new();
-    world.done(Payload::Put(put("old", "1")));
+    let mut fixture = World::new();
+    fixture.done(Payload::Put(put("old", "1")));
     let nested = then(vec![Request::RequestDeleteRange(delete("old", ""))]);
     let txn = then(vec![
         Request::RequestRange(range("a", 0)),
         Request::RequestPut(put("a", "1")),
         Request::RequestTxn(nested),
     ]);
-    let response = world.done(Payload::Txn(txn));
+    let response = fixture.done(Payload::Txn(txn));
     let op = |response| pb::ResponseOp {
         response: Some(response),
     };
@@ -213,10 +213,10 @@ fn the_parts_of_a_transaction_carry_a_revision_only() {
 
 #[test]
 fn a_transaction_of_ranges_is_answered_from_a_view() {
-    let mut world = World::new();
-    world.done(Payload::Put(put("a", "1")));
+    let mut fixture = World::new();
+    fixture.done(Payload::Put(put("a", "1")));
     let txn = then(vec![Request::RequestRange(range("a", 0))]);
-    let read = |txn| super::super::read_txn(&world.apply.read_view().keys, txn);
+    let read = |txn| super::super::read_txn(&fixture.apply.read_view().keys, txn);
     let expected = read(&txn).map(Response::Txn);
     let future = then(vec![Request::RequestRange(range("a", 3))]);
     let error = RequestError::FutureRevision {
@@ -224,5 +224,5 @@ fn a_transaction_of_ranges_is_answered_from_a_view() {
         current: 2,
     };
     assert_eq!(read(&future), Err(error));
-    assert_eq!(Ok(world.done(Payload::Txn(txn))), expected);
+    assert_eq!(Ok(fixture.done(Payload::Txn(txn))), expected);
 }

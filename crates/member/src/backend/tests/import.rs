@@ -1,4 +1,4 @@
-//! What was written is read back; what no server writes is refused by its place.
+//! Tests that exported files import again and that invalid ones are rejected.
 
 use kvorum_storage::bolt::{Reader, Sizer, Writer};
 
@@ -7,7 +7,7 @@ use crate::backend::import::{Changes, ImportError, Imported};
 
 type Pairs<'a> = &'a [(Vec<u8>, Vec<u8>)];
 
-/// A file with these pairs, buckets and keys ascending.
+/// Buckets and keys must be sorted.
 fn made(buckets: &[(&[u8], Pairs<'_>)]) -> Vec<u8> {
     let mut sizer = Sizer::new();
     for (name, pairs) in buckets {
@@ -26,7 +26,7 @@ fn made(buckets: &[(&[u8], Pairs<'_>)]) -> Vec<u8> {
     writer.finish().unwrap()
 }
 
-/// Everything in a file.
+/// Returns the metadata and one line per key record.
 fn read(file: &[u8]) -> Result<(Imported, Vec<String>), ImportError> {
     let reader = Reader::open(file)?;
     let imported = Imported::read(&reader)?;
@@ -41,46 +41,46 @@ fn read(file: &[u8]) -> Result<(Imported, Vec<String>), ImportError> {
 
 #[test]
 fn a_file_says_what_the_state_was() {
-    let mut world = World::new();
+    let mut fixture = World::new();
     for (id, learner) in [(0xa, false), (0x10, true), (0xc, false)] {
         let member = Member::new(MemberId(id), vec![format!("http://m:{id}")], learner);
-        world.change(&Change::Add(member));
+        fixture.change(&Change::Add(member));
     }
-    world.change(&Change::Remove(MemberId(0xc)));
+    fixture.change(&Change::Remove(MemberId(0xc)));
     let ver = "3.7.0".to_owned();
-    world.apply(Payload::ClusterVersionSet(ClusterVersionSetRequest { ver }));
+    fixture.apply(Payload::ClusterVersionSet(ClusterVersionSetRequest { ver }));
     let (enabled, ver) = (true, "3.6.0".to_owned());
-    world.apply(Payload::DowngradeInfoSet(DowngradeInfoSetRequest {
+    fixture.apply(Payload::DowngradeInfoSet(DowngradeInfoSetRequest {
         enabled,
         ver,
     }));
     for id in [-2, 9] {
-        world.grant(id, 1000);
+        fixture.grant(id, 1000);
     }
     for value in [&b"1"[..], b"2"] {
-        world.put("a", value);
-        world.put("b", value);
+        fixture.put("a", value);
+        fixture.put("b", value);
     }
-    world.compact(3);
-    world.apply(Payload::DeleteRange(DeleteRangeRequest {
+    fixture.compact(3);
+    fixture.apply(Payload::DeleteRange(DeleteRangeRequest {
         key: "b".into(),
         ..DeleteRangeRequest::default()
     }));
-    world.apply(Payload::Alarm(AlarmRequest {
+    fixture.apply(Payload::Alarm(AlarmRequest {
         action: AlarmAction::Activate as i32,
         member_id: 0xa,
         alarm: 1,
     }));
-    let backend = Backend::new(&world.0);
+    let backend = Backend::new(&fixture.0);
     let (imported, changes) = read(&file(&backend, usize::MAX).concat()).unwrap();
     let expected = Imported {
-        applied: world.0.applied(),
+        applied: fixture.0.applied(),
         term: kvorum_proto::ids::Term(TERM),
         storage_version: Some("3.7.0".to_owned()),
         scheduled_compact: 3,
         finished_compact: 3,
-        leases: leases(world.0.grants()),
-        cluster: world.0.cluster().clone(),
+        leases: leases(fixture.0.grants()),
+        cluster: fixture.0.cluster().clone(),
     };
     assert_eq!(imported, expected);
     assert_eq!(
@@ -173,7 +173,7 @@ fn what_no_server_writes_is_refused_with_its_place() {
     check(
         schema::KEY,
         (key(3), put(4).encode_to_vec()),
-        "another revision",
+        "mod revision does not match",
     );
     check(schema::KEY, (key(3), b"\xff".to_vec()), "pair 1 of bucket");
     let delete = (revision(3, true).encode(), Vec::new());
@@ -182,7 +182,7 @@ fn what_no_server_writes_is_refused_with_its_place() {
     check(schema::KEY, twice, "two changes at one revision");
     check(schema::META, (b"term".to_vec(), vec![1]), "no number");
     check(schema::MEMBERS, (b"3".to_vec(), json), "EOF");
-    check(schema::MEMBERS, (b"4".to_vec(), member), "another's id");
+    check(schema::MEMBERS, (b"4".to_vec(), member), "member ID does not match");
     let version = (b"clusterVersion".to_vec(), b"three".to_vec());
     check(schema::CLUSTER, version, "\"three\"");
     let missing = read(&made(&[(schema::KEY, &[])])).unwrap_err();
@@ -191,11 +191,11 @@ fn what_no_server_writes_is_refused_with_its_place() {
 
 #[test]
 fn a_file_for_an_older_server_lacks_what_came_later() {
-    let mut world = World::new();
+    let mut fixture = World::new();
     let ver = "3.7.0".to_owned();
-    world.apply(Payload::ClusterVersionSet(ClusterVersionSetRequest { ver }));
+    fixture.apply(Payload::ClusterVersionSet(ClusterVersionSetRequest { ver }));
     let check = |minor, fields: &[&str], missing: &[&str], expected: &str| {
-        let backend = Backend::new(&world.0).written_for(super::super::minor(minor));
+        let backend = Backend::new(&fixture.0).written_for(super::super::minor(minor));
         let shown = show(&backend);
         for field in fields {
             assert!(shown.contains(field), "{field} in {shown}");

@@ -1,24 +1,22 @@
-//! A state on its way between two members of ours: its files as they are.
+//! The native snapshot format, which streams segment files between Kvorum members.
 //!
-//! # Theory
+//! # Overview
 //!
-//! etcd's database file says what a state is to everybody, and costs a walk over all of it on one side and an import on
-//! the other. Between members of ours that is not needed: a segment file is immutable and the index is made of its tables.
-//! So the segments are sent as they are, but for the number in their header ([`kvorum_mvcc::View::export`]), what is in
-//! memory only as one more of them, and at the end a manifest without a list, which has everything else. The receiver
-//! writes each segment to the file that it will be; when all are durable, what they make is a received state like any
-//! other (see [`receive`](super::receive())), and until then they are files that no manifest lists.
+//! Sending etcd's database file costs a full export and a full import. Segments are immutable and contain the
+//! tables for the index, so Kvorum members send them unchanged except for the ID in the header
+//! ([`kvorum_mvcc::View::export`]). The in-memory run follows as one more segment, then a manifest without a
+//! segment list. The receiver writes each segment straight to its final file, which no manifest lists until
+//! `persist_snapshot` runs.
 //!
-//! The bytes are in `docs/formats/stream.md`: a head, then chunks, each with its kind, its length and a checksum over
-//! the whole stream up to its end. So a byte that is wrong, missing or in another place is found before it is written.
+//! The stream is a header followed by chunks, each with a kind, a length and a running checksum
+//! (`docs/formats/stream.md`). Corrupt, missing or reordered bytes are detected before they are written.
 //!
 //! # Invariants
 //!
-//! - The sender reads every record of a segment and its tables before it sends the first byte of it: damage on its disk
-//!   goes no further.
-//! - The receiver holds no more than one chunk and the manifest in memory, and believes no length before its bytes are there.
-//! - Nothing that was received counts before [`Receiving::finish`] found all of it whole and of the entry it was
-//!   announced for.
+//! - The sender verifies a whole segment before sending its first byte, so disk corruption does not spread.
+//! - The receiver buffers only one chunk and the manifest, and never allocates based on a length field.
+//! - Nothing takes effect until [`Receiving::finish`] has verified that the snapshot is complete and has the
+//!   announced index.
 
 mod receiving;
 mod sending;
@@ -31,29 +29,27 @@ use super::body::BodyError;
 pub use receiving::Receiving;
 pub use sending::{SendStep, Sending};
 
-/// The newest form of the stream that this release sends and receives. It receives older ones too.
+/// The stream format that this release sends. Older formats are accepted too.
 pub const FORM: u32 = 1;
 
 const MAGIC: [u8; 8] = *b"KVORUMst";
-/// Magic and form.
+/// Magic number and format version.
 const HEAD_BYTES: usize = 12;
 /// Kind, length, checksum.
 const CHUNK_HEAD_BYTES: usize = 9;
-/// Most bytes in a chunk, without what stands before them.
+/// Maximum chunk size, excluding its header.
 const CHUNK_BYTES_MAX: usize = 256 << 10;
-/// Longest manifest that is received, in bytes: that of some ten million leases.
+/// Large enough for tens of millions of leases.
 const MANIFEST_BYTES_MAX: usize = 1 << 30;
 
-/// What the bytes of a chunk are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    /// The next of a segment.
     Segment = 1,
-    /// The last of a segment.
+    /// The last chunk of a segment.
     SegmentEnd = 2,
-    /// The next of the manifest, which comes behind all segments.
+    /// Part of the manifest, which follows all segments.
     Manifest = 3,
-    /// The last of the manifest, and of everything.
+    /// The last chunk of the manifest and of the stream.
     ManifestEnd = 4,
 }
 
@@ -70,7 +66,6 @@ impl Kind {
     }
 }
 
-/// Continues the checksum of a stream over a chunk.
 fn checksum(before: u32, kind: u8, bytes: &[u8]) -> u32 {
     let length = bytes.len() as u32;
     let head = crc32c::crc32c_append(before, &[kind]);
@@ -78,74 +73,74 @@ fn checksum(before: u32, kind: u8, bytes: &[u8]) -> u32 {
     crc32c::crc32c_append(head, bytes)
 }
 
-/// Why a stream is no state. Nothing of it is used.
+/// Reasons a snapshot stream is rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum StreamError {
-    /// It does not begin like one.
-    #[error("not a state")]
+    /// The magic number is wrong.
+    #[error("not a snapshot stream")]
     Magic,
-    /// It is of a newer form than this release reads.
-    #[error("form {found} is newer than {FORM}, the newest known")]
+    /// The format is newer than this release supports.
+    #[error("snapshot stream format {found} is newer than the supported format {FORM}")]
     Newer {
-        /// Its form.
+        /// The stream's format version.
         found: u32,
     },
-    /// It ends before its end.
-    #[error("the state is cut short")]
+    /// The stream ends early.
+    #[error("snapshot stream is truncated")]
     Cut,
-    /// It goes on behind its end.
-    #[error("bytes follow the end of the state")]
+    /// Data follows the last chunk.
+    #[error("trailing bytes after the end of the snapshot")]
     Longer,
-    /// A chunk of a kind that does not exist, or not there.
-    #[error("a chunk of kind {0} stands where none can")]
+    /// A chunk's kind is unknown or out of order.
+    #[error("unexpected snapshot chunk of kind {0}")]
     Kind(u8),
     /// A chunk or a manifest is longer than allowed.
-    #[error("a part has {length} bytes, more than {limit}")]
+    #[error("snapshot part of length {length} exceeds the limit of {limit}")]
     Length {
         /// Its length.
         length: usize,
-        /// The most that is allowed.
+        /// The maximum length.
         limit: usize,
     },
-    /// What came is not what was sent.
+    /// The data was corrupted in transit.
     #[error("checksum is {actual:#010x}, expected {expected:#010x}")]
     Checksum {
-        /// As it was sent.
+        /// The checksum in the chunk header.
         expected: u32,
-        /// Of what came.
+        /// The checksum of the received data.
         actual: u32,
     },
-    /// A segment is whole and no segment.
-    #[error("segment {number} of the state: {damage}")]
+    /// A segment arrived intact but is invalid.
+    #[error("segment {number} of the snapshot: {damage}")]
     Segment {
-        /// Which one, from 0.
+        /// Its zero-based position in the stream.
         number: u64,
-        /// What is wrong.
+        /// The cause.
         damage: kvorum_storage::segment::Damage,
     },
-    /// There are more or fewer segments than the manifest says.
-    #[error("{found} segments came, and the manifest counts {counted}")]
+    /// The number of segments does not match the manifest.
+    #[error("received {found} segments, but the manifest expects {counted}")]
     Count {
-        /// How many came.
+        /// Segments received.
         found: u64,
-        /// How many the manifest counts.
+        /// Segments expected.
         counted: u64,
     },
-    /// The manifest is none.
-    #[error("manifest of the state, offset {offset}: {damage}")]
+    /// The manifest is corrupt.
+    #[error("snapshot manifest, offset {offset}: {damage}")]
     Manifest {
-        /// Where in it.
+        /// Byte offset in the manifest.
         offset: u64,
-        /// What is wrong.
+        /// The cause.
         damage: ManifestDamage,
     },
-    /// The manifest is whole and cannot be understood.
+    /// The manifest's body cannot be decoded.
     #[error(transparent)]
     Body(#[from] BodyError),
-    /// The segments are whole and make no history.
+    /// The segments are inconsistent with each other.
     #[error(transparent)]
     History(#[from] RestoreError),
-    /// A file could not be written. That it is not there does no harm.
+    /// A segment could not be written. Not fatal, because nothing refers to it yet.
     #[error("{0}")]
     Write(#[source] StateError),
 }

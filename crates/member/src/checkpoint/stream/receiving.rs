@@ -1,4 +1,4 @@
-//! From a stream to files, and to a state.
+//! Receives a native snapshot stream.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use kvorum_proto::ids::LogIndex;
@@ -16,49 +16,48 @@ use super::{
 use crate::apply::{Apply, Local};
 use crate::disk_space;
 
-/// Bytes that are written at once, past the page cache, and synced with the whole segment. Through the cache, the sync
-/// of a segment of 64 MiB let a group of the log wait for 33 ms beside it; a sync behind each MiB lets none wait longer, and takes
-/// three times as long for all of them.
+/// Size of each direct write; a segment is synced once, at its end. With buffered writes, syncing a 64 MiB
+/// segment stalled the WAL for 33 ms, and syncing after each MiB tripled the total time.
 const WRITE_BYTES: usize = 1 << 20;
 
-/// Takes in a stream, as it comes, and writes its segments to files. One at a time in a directory.
+/// Writes the segments of an incoming snapshot stream to disk. Only one may be active per directory.
 ///
-/// After an error, and when the stream broke off, [`Receiving::give_up`] removes the files. A process that ends before
-/// leaves them to its next start, which removes what no manifest lists.
+/// After an error or a broken stream, call [`Receiving::give_up`] to remove the files. After a crash, the
+/// next startup removes them.
 #[derive(Debug)]
 pub struct Receiving<V: Vfs> {
     executor: Executor<V>,
     named: LogIndex,
-    /// What came of the next chunk.
+    /// Received bytes that do not form a whole chunk yet.
     waiting: BytesMut,
-    /// Of everything received so far.
+    /// Running checksum of the stream.
     checksum: u32,
     has_begun: bool,
     has_ended: bool,
     segments: Vec<Segment>,
-    /// The file of the segment behind these, once something of it is written.
+    /// The segment being received, created on the first write.
     file: Option<V::File>,
     /// Bytes written to it.
     offset: u64,
-    /// Bytes that come behind them.
+    /// Bytes buffered for the next write.
     unwritten: BytesMut,
     manifest: BytesMut,
 }
 
 impl<V: Vfs> Receiving<V> {
-    /// Of the state that was announced at the entry `named`. None when the own state is as new. Removes what an earlier
-    /// one left behind. One at a time, as for [`receive`](super::super::receive()).
+    /// Starts receiving a snapshot announced at `expected_index`, removing leftovers of earlier attempts.
+    /// Returns `None` if the current checkpoint is at least as new.
     ///
     /// # Errors
     ///
     /// [`ReceiveError::State`]; the process must stop.
-    pub fn begin(executor: &Executor<V>, named: LogIndex) -> Result<Option<Self>, ReceiveError> {
-        if !is_needed(executor, named)? {
+    pub fn begin(executor: &Executor<V>, expected_index: LogIndex) -> Result<Option<Self>, ReceiveError> {
+        if !is_needed(executor, expected_index)? {
             return Ok(None);
         }
-        let receiving = Receiving {
+        let decoder = Receiving {
             executor: executor.clone(),
-            named,
+            named: expected_index,
             waiting: BytesMut::new(),
             checksum: 0,
             has_begun: false,
@@ -69,15 +68,15 @@ impl<V: Vfs> Receiving<V> {
             unwritten: BytesMut::new(),
             manifest: BytesMut::new(),
         };
-        receiving.clear()?;
-        Ok(Some(receiving))
+        decoder.clear()?;
+        Ok(Some(decoder))
     }
 
-    /// The next bytes, in pieces of any size.
+    /// Consumes the next bytes of the stream, which may be split anywhere.
     ///
     /// # Errors
     ///
-    /// [`ReceiveError`]; for [`ReceiveError::State`] the process must stop, after another one this is to be given up.
+    /// After [`ReceiveError::State`] the process must stop. After any other error, abort the transfer.
     pub fn input(&mut self, bytes: &[u8]) -> Result<(), ReceiveError> {
         self.waiting.extend_from_slice(bytes);
         if !self.has_begun {
@@ -93,17 +92,17 @@ impl<V: Vfs> Receiving<V> {
         Ok(())
     }
 
-    /// Whether everything has come.
+    /// Whether the last chunk has arrived.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         self.has_ended
     }
 
-    /// The state, when everything has come: it counts after [`receive`](super::super::receive()).
+    /// Returns the received state, which must then be passed to `persist_snapshot`.
     ///
     /// # Errors
     ///
-    /// As for [`Receiving::input`]; then the files are gone.
+    /// As for [`Receiving::input`]. The files are removed unless the error is fatal.
     pub fn finish(mut self, local: Local) -> Result<Apply, ReceiveError> {
         let finished = self.state(local);
         if matches!(&finished, Err(error) if !error.is_of_own_disk()) {
@@ -126,16 +125,16 @@ impl<V: Vfs> Receiving<V> {
         directory.remove_segments(numbers(self.named))
     }
 
-    fn head(&mut self, head: &[u8]) -> Result<(), StreamError> {
-        let (magic, mut form) = head.split_at(MAGIC.len());
-        let form = form.get_u32_le();
+    fn head(&mut self, header: &[u8]) -> Result<(), StreamError> {
+        let (magic, mut version) = header.split_at(MAGIC.len());
+        let version = version.get_u32_le();
         if magic != MAGIC {
             return Err(StreamError::Magic);
         }
-        if form > FORM {
-            return Err(StreamError::Newer { found: form });
+        if version > FORM {
+            return Err(StreamError::Newer { found: version });
         }
-        self.checksum = crc32c::crc32c(head);
+        self.checksum = crc32c::crc32c(header);
         self.has_begun = true;
         Ok(())
     }
@@ -191,7 +190,6 @@ impl<V: Vfs> Receiving<V> {
         }
     }
 
-    /// The number of the segment that comes in.
     fn number(&self) -> Result<SegmentId, StreamError> {
         let count = self.segments.len();
         if count as u64 >= NUMBERS_PER_INDEX {
@@ -217,7 +215,6 @@ impl<V: Vfs> Receiving<V> {
         Ok(())
     }
 
-    /// Writes so many of the bytes that are there.
     fn write(&mut self, length: usize) -> Result<(), ReceiveError> {
         let id = self.number()?;
         let directory = self.executor.directory();
@@ -250,7 +247,7 @@ impl<V: Vfs> Receiving<V> {
             Err(StateError::Segment { damage, .. }) => {
                 return Err(StreamError::Segment { number, damage }.into());
             }
-            // The file is new and given up as a whole, so it does not matter what of it the disk has.
+            // Not fatal: the file will be deleted, so its content does not matter.
             Err(error) if error.is_full_disk() => return Err(StreamError::Write(error).into()),
             Err(error) => return Err(error.into()),
         }

@@ -1,4 +1,4 @@
-//! From a state to a stream.
+//! Produces a native snapshot stream.
 
 use std::collections::VecDeque;
 
@@ -12,33 +12,33 @@ use super::super::receive::first_number;
 use super::{CHUNK_BYTES_MAX, CHUNK_HEAD_BYTES, FORM, HEAD_BYTES, Kind, MAGIC, checksum};
 use crate::backend::Backend;
 
-/// What one step came to.
+/// The result of one encoding step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SendStep {
-    /// So many bytes of the state were read, and there is nothing to send yet.
+    /// This many bytes were read from the store; there is nothing to send yet.
     Read(usize),
     /// The next bytes of the stream.
     Bytes(Bytes),
-    /// That was all.
+    /// The stream is complete.
     End,
 }
 
-/// Makes the stream of a state, in steps. It holds the state, which never changes: it may take its time.
+/// Encodes a snapshot stream incrementally from an immutable view of the state.
 #[derive(Debug)]
 pub struct Sending {
     segments: VecDeque<SegmentImage>,
     manifest: Bytes,
-    /// What is made and not sent, and what it is when its last chunk leaves.
+    /// Encoded bytes that have not been sent yet.
     made: Bytes,
     made_ends: Option<Kind>,
-    /// Of everything sent so far.
+    /// Running checksum of the stream.
     checksum: u32,
     has_begun: bool,
     has_ended: bool,
 }
 
 impl Sending {
-    /// Of this state.
+    /// Creates an encoder for `state`.
     #[must_use]
     pub fn new(state: &Backend) -> Self {
         let metadata = state.metadata();
@@ -48,7 +48,7 @@ impl Sending {
             index: kvorum_proto::ids::LogIndex(metadata.index()),
             term: kvorum_proto::ids::Term(metadata.term()),
             next_segment: image.next_segment,
-            // The receiver makes its own list, of what it has.
+            // The receiver lists the segments that it got.
             segments: Vec::new(),
             body: encode_body(state, &image),
         };
@@ -63,24 +63,24 @@ impl Sending {
         }
     }
 
-    /// Goes on. After [`SendStep::End`] it stays there.
+    /// Performs one step. Keeps returning [`SendStep::End`] once the stream is complete.
     ///
     /// # Errors
     ///
-    /// [`Damage`] of a file of this member. What was sent so far is of no use to anybody.
+    /// [`Damage`] if a local segment is corrupt. The transfer must be aborted.
     pub fn step(&mut self) -> Result<SendStep, Damage> {
         if !self.has_begun {
             self.has_begun = true;
-            let mut head = BytesMut::with_capacity(HEAD_BYTES);
-            head.put_slice(&MAGIC);
-            head.put_u32_le(FORM);
-            self.checksum = crc32c::crc32c(&head);
-            return Ok(SendStep::Bytes(head.freeze()));
+            let mut header = BytesMut::with_capacity(HEAD_BYTES);
+            header.put_slice(&MAGIC);
+            header.put_u32_le(FORM);
+            self.checksum = crc32c::crc32c(&header);
+            return Ok(SendStep::Bytes(header.freeze()));
         }
         if self.made.is_empty() && self.made_ends.is_none() {
             return self.make();
         }
-        let piece = self.made.split_to(self.made.len().min(CHUNK_BYTES_MAX));
+        let payload = self.made.split_to(self.made.len().min(CHUNK_BYTES_MAX));
         let kind = match self.made_ends {
             Some(end) if self.made.is_empty() => {
                 self.made_ends = None;
@@ -90,10 +90,9 @@ impl Sending {
             Some(Kind::ManifestEnd) => Kind::Manifest,
             _ => Kind::Segment,
         };
-        Ok(SendStep::Bytes(self.chunk(kind, &piece)))
+        Ok(SendStep::Bytes(self.chunk(kind, &payload)))
     }
 
-    /// Makes more of what is to be sent.
     fn make(&mut self) -> Result<SendStep, Damage> {
         if self.has_ended {
             return Ok(SendStep::End);
@@ -110,7 +109,7 @@ impl Sending {
                 self.made_ends = Some(Kind::SegmentEnd);
                 self.segments.pop_front();
             }
-            // Nothing is left out of what is sent, so no segment comes out empty.
+            // Does not happen, because an export drops no records.
             MergeStep::Empty => drop(self.segments.pop_front()),
         }
         Ok(SendStep::Read(CHUNK_BYTES_MAX))
@@ -122,7 +121,7 @@ impl Sending {
         chunk.put_u8(kind as u8);
         chunk.put_u32_le(bytes.len() as u32);
         chunk.put_u32_le(self.checksum);
-        // Copied, so that whoever sends it never waits for a page of the file.
+        // Copy here, so that the network task never blocks on a page fault in the mapped file.
         chunk.put_slice(bytes);
         chunk.freeze()
     }

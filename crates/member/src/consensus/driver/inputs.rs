@@ -1,4 +1,4 @@
-//! What each input does to the driver.
+//! Input handlers of the Raft driver.
 
 use bytes::Bytes;
 use kvorum_proto::ids::{LogIndex, MemberId, RequestId, Term};
@@ -31,9 +31,9 @@ impl Consensus {
                 reason: Refusal::NoLeader,
             });
         }
-        while let Some((_, held)) = self.held.pop_front_if(|(came, _)| *came < oldest) {
-            self.held_bytes -= held.bytes();
-            self.refuse(held.id, Refusal::NoLeader);
+        while let Some((_, proposal)) = self.held.pop_front_if(|(arrived, _)| *arrived < oldest) {
+            self.held_bytes -= proposal.bytes();
+            self.refuse(proposal.id, Refusal::NoLeader);
         }
     }
 
@@ -80,29 +80,29 @@ impl Consensus {
         self.hold_for(id, entry, None);
     }
 
-    /// Queues a proposal for the next poll, unless too much is under way.
-    fn hold_for(&mut self, id: RequestId, entry: eraftpb::Entry, only_in: Option<u64>) {
-        self.hold_within(PENDING_APPLY_ENTRIES_MAX, id, entry, only_in);
+    /// Queues a proposal for the next poll, unless the member is overloaded.
+    fn hold_for(&mut self, id: RequestId, entry: eraftpb::Entry, required_term: Option<u64>) {
+        self.hold_within(PENDING_APPLY_ENTRIES_MAX, id, entry, required_term);
     }
 
-    /// The same with a bound of entries that wait for apply. What the local disk does not have yet cannot be applied
-    /// and says nothing of apply: a follower whose disk is slower than those of the others is not behind for that.
+    /// Rejects the proposal if more than `entries_max` entries wait for apply. Unpersisted entries do not
+    /// count, so a follower with a slow disk is not treated as overloaded.
     fn hold_within(
         &mut self,
         entries_max: u64,
         id: RequestId,
         entry: eraftpb::Entry,
-        only_in: Option<u64>,
+        required_term: Option<u64>,
     ) {
-        let held = Held { id, only_in, entry };
+        let proposal = Held { id, only_in: required_term, entry };
         let log = &self.node.raft.raft_log;
         let behind = log.committed.min(log.persisted).saturating_sub(log.applied) > entries_max;
         let full = self.held.len() >= HELD_PROPOSALS_MAX || self.held_bytes >= HELD_BYTES_MAX;
         if behind || (full && !self.may_propose()) {
             return self.refuse(id, Refusal::TooManyRequests);
         }
-        self.held_bytes += held.bytes();
-        self.held.push_back((self.now, held));
+        self.held_bytes += proposal.bytes();
+        self.held.push_back((self.now, proposal));
     }
 
     pub(super) fn persisted(&mut self, ticket: Ticket) {
@@ -123,17 +123,17 @@ impl Consensus {
         if index.0 <= self.node.raft.raft_log.applied {
             return;
         }
-        assert!(index <= self.handed_out, "apply confirms what it was given");
+        assert!(index <= self.handed_out, "applied an entry that was not delivered");
         self.node.advance_apply_to(index.0);
         self.flow.confirm(index);
         self.node.mut_store().applied(index.0);
         let keep = self.config.catch_up_entries;
-        let held = index.0.saturating_sub(self.node.store().trimmed());
-        if held >= self.config.snapshot_count.max(keep).saturating_add(keep) {
+        let in_memory = index.0.saturating_sub(self.node.store().trimmed());
+        if in_memory >= self.config.snapshot_count.max(keep).saturating_add(keep) {
             self.node.mut_store().trim(index.0 - keep);
         }
-        let is_for_itself = self.node.store().is_for_itself();
-        let bytes_max = if is_for_itself {
+        let has_no_peers = self.node.store().is_for_itself();
+        let bytes_max = if has_no_peers {
             self.config.catch_up_bytes_max.min(CATCH_UP_BYTES_ALONE)
         } else {
             self.config.catch_up_bytes_max
@@ -157,7 +157,7 @@ impl Consensus {
         if let Err(error) = result {
             let node = MemberId(change.node_id());
             self.outputs.push_back(Output::Stop(format!(
-                "committed membership change of {node} cannot be carried out: {error}"
+                "cannot apply committed membership change of {node}: {error}"
             )));
         }
     }
@@ -190,7 +190,7 @@ impl Consensus {
             return;
         }
         if !self.fits_log(&message) {
-            tracing::warn!(%from, "message from peer refused: it is not for this log");
+            tracing::warn!(%from, "message from peer refused: it is inconsistent with the local log");
             return;
         }
         if message.msg_type == MessageType::MsgPropose {
@@ -204,7 +204,7 @@ impl Consensus {
         }
     }
 
-    /// Whether a member that has taken part in nothing yet may take a message; see the module `first_start`.
+    /// See the `first_start` module.
     fn is_for_this_start(&mut self, message: &eraftpb::Message) -> bool {
         let Some(first) = &mut self.first_start else {
             return true;
@@ -223,14 +223,14 @@ impl Consensus {
         }
     }
 
-    /// Answers an append as a member without any entries does. Only to the leader that it follows, which it learns from
-    /// a heartbeat; the leader tries again behind the next one.
+    /// Rejects an append as if the log were empty. Responds only once a heartbeat has identified the leader,
+    /// which retries after the next heartbeat.
     fn ask_for_whole_log(&mut self, append: &eraftpb::Message) {
         let raft = &self.node.raft;
         if (raft.term, raft.leader_id) != (append.term, append.from) {
             return;
         }
-        let mut answer = eraftpb::Message {
+        let mut response = eraftpb::Message {
             from: self.config.member.0,
             to: append.from,
             term: append.term,
@@ -238,22 +238,21 @@ impl Consensus {
             reject: true,
             ..Default::default()
         };
-        answer.set_msg_type(MessageType::MsgAppendResponse);
-        self.outputs.push_back(send(convert::message_out(answer)));
+        response.set_msg_type(MessageType::MsgAppendResponse);
+        self.outputs.push_back(send(convert::message_out(response)));
     }
 
-    /// Whether a heartbeat shows that entries are gone which this member has acknowledged. A leader tells a follower to
-    /// commit what it has acknowledged in the leader's term, and acknowledgements wait for the disk. So the log reaches that
-    /// far, unless it is an old copy: who was only just added or has a snapshot on its way has acknowledged nothing, and within
-    /// a term no acknowledged entry is taken back. What else such a member forgot, its votes included, nobody can tell it.
+    /// A heartbeat's commit index never exceeds what the follower has durably acknowledged in this term, and
+    /// such entries are never truncated within the term. So a shorter log must be an old copy. Its votes may
+    /// be lost too and cannot be recovered, so the member halts.
     fn has_forgotten(&mut self, message: &eraftpb::Message) -> bool {
         let raft = &self.node.raft;
         let last = raft.raft_log.last_index();
         let is_ahead = message.msg_type == MessageType::MsgHeartbeat && message.commit > last;
         // A term has one leader.
-        let is_of_leader = message.term > raft.term
+        let is_from_leader = message.term > raft.term
             || message.term == raft.term && raft.state != StateRole::Leader;
-        if !is_ahead || !is_of_leader {
+        if !is_ahead || !is_from_leader {
             return false;
         }
         let acknowledged = message.commit;
@@ -271,9 +270,9 @@ impl Consensus {
         true
     }
 
-    /// Whether an append of the leader contradicts what is committed here. Each leader has all that was ever committed, so one of
-    /// the two comes from another history: a majority was restored from a snapshot while this member was away, or this one
-    /// was. The raft crate looks at nothing before the commit index, and would go on behind it with a mixture of both.
+    /// Halts if the leader's append contradicts a committed entry. A leader has all committed entries, so one
+    /// side must have been restored from a snapshot without the other. raft-rs does not check entries below
+    /// the commit index and would mix the two histories.
     fn is_of_other_history(&mut self, message: &eraftpb::Message) -> bool {
         let log = &self.node.raft.raft_log;
         let is_current = message.term >= self.node.raft.term;
@@ -287,10 +286,10 @@ impl Consensus {
             .entries
             .iter()
             .map(|entry| (entry.index, entry.term));
-        let told = std::iter::once((message.index, message.log_term)).chain(entries);
-        // The terms of entries that are in memory no more are not known, but for the last one.
+        let received = std::iter::once((message.index, message.log_term)).chain(entries);
+        // Of the trimmed entries, only the last one's term is known.
         let known = log.first_index() - 1..=log.committed;
-        let mut committed = told.filter(|(index, _)| known.contains(index));
+        let mut committed = received.filter(|(index, _)| known.contains(index));
         let differs = |(index, term): &(u64, u64)| log.term(*index).is_ok_and(|own| own != *term);
         let Some((index, _)) = committed.find(differs) else {
             return false;
@@ -319,7 +318,7 @@ impl Consensus {
 
     pub(super) fn peer_record(&mut self, peer: MemberId, record: PeerRecord) {
         let Some(first) = &mut self.first_start else {
-            // It may have published itself since the peer was asked.
+            // This member may have published its attributes since the peer was queried.
             return;
         };
         match record {
@@ -328,20 +327,20 @@ impl Consensus {
         }
     }
 
-    /// Takes part in nothing more: what waits for the disk is not sent either.
+    /// Stops participating in Raft and discards unsent messages.
     fn halt(&mut self, reason: WrongDisk) {
         self.halted = true;
         self.outputs.clear();
         self.outputs.push_back(Output::WrongDisk(reason));
     }
 
-    /// Whether the crate would neither panic nor lose its way: at an index that this log never had,
-    /// at entries that contradict what is committed, and at an election that it may not win yet.
+    /// Rejects messages that would make raft-rs panic or misbehave: an index beyond the log, entries that
+    /// contradict committed ones, or a premature election.
     fn fits_log(&self, message: &eraftpb::Message) -> bool {
         let log = &self.node.raft.raft_log;
         let last = log.last_index();
         match message.msg_type {
-            // An older leader's; the crate answers it and does not look at the index.
+            // raft-rs ignores the commit index in a heartbeat from an older term.
             MessageType::MsgHeartbeat => {
                 message.commit <= last || message.term < self.node.raft.term
             }
@@ -355,9 +354,8 @@ impl Consensus {
         }
     }
 
-    /// Proposals that a follower sent here. Who waits for them waits there, so a refusal is silent,
-    /// as it is in etcd, and its client waits in vain: the bound is a wide one. What comes while
-    /// leadership is handed over goes on to the next leader.
+    /// As in etcd, a rejected forwarded proposal is dropped silently and its client times out, so the limit
+    /// is generous. Proposals that arrive during a leadership transfer go to the next leader.
     fn forwarded(&mut self, mut message: eraftpb::Message) {
         let entries: Vec<_> = message.take_entries().into();
         for mut entry in entries {
@@ -371,34 +369,33 @@ impl Consensus {
         }
     }
 
-    /// Whether this is a follower's question for a read index that needs no round: it shows that the
-    /// asker has not left this term, and asker and leader are a quorum (see the module `reads`).
+    /// Whether a follower's read index request can skip the heartbeat round: it proves that the follower is
+    /// still in this term, and the two form a quorum. See the `reads` module.
     fn is_half_confirmed(&self, message: &eraftpb::Message) -> bool {
         if message.msg_type != MessageType::MsgReadIndex || !self.is_leading() || !self.may_read() {
             return false;
         }
         let context = message.entries.first().map(|entry| &entry.data[..]);
-        let asker = context.and_then(reads::asker);
-        let here = Term(self.node.raft.term);
-        asker == Some((MemberId(message.from), here))
+        let requester = context.and_then(reads::asker);
+        let current_term = Term(self.node.raft.term);
+        requester == Some((MemberId(message.from), current_term))
             && self.is_quorum([self.config.member.0, message.from])
     }
 
-    /// Tells a follower what is committed.
-    fn answer_read(&mut self, mut question: eraftpb::Message) {
-        let mut answer = eraftpb::Message {
+    fn answer_read(&mut self, mut request: eraftpb::Message) {
+        let mut response = eraftpb::Message {
             from: self.config.member.0,
-            to: question.from,
+            to: request.from,
             term: self.node.raft.term,
             index: self.node.raft.raft_log.committed,
             ..Default::default()
         };
-        answer.set_msg_type(MessageType::MsgReadIndexResp);
-        answer.set_entries(question.take_entries());
-        self.outputs.push_back(send(convert::message_out(answer)));
+        response.set_msg_type(MessageType::MsgReadIndexResp);
+        response.set_entries(request.take_entries());
+        self.outputs.push_back(send(convert::message_out(response)));
     }
 
-    /// A snapshot, whose state waits outside.
+    /// Handles only the metadata; the caller holds the snapshot's data.
     pub(super) fn snapshot(&mut self, message: &raftpb::Message) {
         let from = MemberId(message.from());
         let metadata = message
@@ -412,12 +409,12 @@ impl Consensus {
         let is_wanted =
             self.birth.is_none() && self.is_compared(from) && self.may_install(from, index);
         match convert::snapshot_in(message) {
-            Ok(inside) if is_wanted && inside.to == self.config.member.0 => {
-                if let Err(error) = self.node.step(inside) {
+            Ok(converted) if is_wanted && converted.to == self.config.member.0 => {
+                if let Err(error) = self.node.step(converted) {
                     tracing::debug!(%from, %error, "snapshot from peer ignored");
                 }
             }
-            Ok(_) => tracing::warn!(%from, "snapshot from peer refused: it is not for this log"),
+            Ok(_) => tracing::warn!(%from, "snapshot from peer refused: wrong recipient, or startup checks not passed"),
             Err(error) => tracing::warn!(%from, %error, "snapshot from peer refused"),
         }
         let pending = self.node.snap();
@@ -432,7 +429,6 @@ impl Consensus {
         first.is_none_or(|first| first.may_install(from.0, index.0))
     }
 
-    /// Hands on a snapshot for a peer.
     pub(super) fn send_snapshot(&mut self, message: raftpb::Message) -> Output {
         self.snapshots_sent += 1;
         let number = SnapshotNumber(self.snapshots_sent);
@@ -440,8 +436,8 @@ impl Consensus {
         Output::SendSnapshot(number, Box::new(message))
     }
 
-    /// What became of a snapshot says nothing of a later one that is on its way to the same peer. If that were sent
-    /// once more for it, it would be replaced by its own copy at the receiver, whose end is reported too, without end.
+    /// Ignores the result of a superseded snapshot. Retrying for it would supersede the one in flight, whose
+    /// failure would cause another retry, forever.
     pub(super) fn snapshot_sent(&mut self, number: SnapshotNumber, received: bool) {
         let mut newest = self.snapshots.iter();
         let Some((&to, _)) = newest.find(|(_, newest)| **newest == number) else {
@@ -456,7 +452,7 @@ impl Consensus {
         self.node.report_snapshot(to.0, status);
     }
 
-    /// Forgets a leader whose connections are closed, and takes part in finding the next one.
+    /// Starts a fast election if the peer was the leader.
     pub(super) fn closed(&mut self, peer: MemberId) {
         let raft = &mut self.node.raft;
         if raft.leader_id != peer.0 || peer == self.config.member {
@@ -474,7 +470,7 @@ impl Consensus {
         self.advance_fast_election();
     }
 
-    /// Asks for pre-votes while it is this member's turn and there is still no leader.
+    /// Requests pre-votes during this member's slot, as long as there is no leader.
     fn advance_fast_election(&mut self) {
         let Some(fast_election) = self.fast_election else {
             return;
@@ -499,7 +495,7 @@ impl Consensus {
 
     pub(super) fn campaign(&mut self) {
         if self.birth.is_none() && self.may_campaign() {
-            // An election that cannot be held now is not an error; the next time-out tries again.
+            // On failure, the next election timeout retries.
             let _ = self.node.campaign();
         }
     }

@@ -1,4 +1,4 @@
-//! What a poll does: held requests go to the crate, and what the crate wants becomes outputs.
+//! Passes queued requests to raft-rs and turns each `Ready` into outputs.
 
 use kvorum_proto::ids::{LogIndex, RequestId, Term};
 use kvorum_storage::wal::Append;
@@ -9,8 +9,7 @@ use super::super::{Output, Refusal, UNCOMMITTED_BYTES_MAX, convert};
 use super::{Consensus, TURNS_PER_CREDIT, send};
 
 impl Consensus {
-    /// Ends the start once everything committed before it is applied: a voter without others leads
-    /// at once instead of waiting for a time-out.
+    /// Ends startup once the log is replayed. A single voter then campaigns without waiting for a timeout.
     pub(super) fn finish_start(&mut self) {
         let log = &self.node.raft.raft_log;
         if self.starting && log.applied == log.committed {
@@ -21,21 +20,21 @@ impl Consensus {
         }
     }
 
-    /// Gives held proposals to the crate, in messages of bounded size.
+    /// Passes queued proposals to raft-rs in messages of bounded size.
     pub(super) fn flush_proposals(&mut self) {
         while !self.held.is_empty() && self.may_propose() {
             let mut ids = self.spare_ids.take();
-            // The crate keeps the list.
+            // raft-rs takes ownership of this list, so it cannot be reused.
             let mut entries = Vec::with_capacity(self.held.len());
             let mut bytes = 0;
-            let leads_in = self.is_leading().then_some(self.node.raft.term);
-            while let Some((_, held)) = self.held.pop_front() {
-                bytes += held.bytes();
-                if held.only_in.is_some() && held.only_in != leads_in {
+            let leader_term = self.is_leading().then_some(self.node.raft.term);
+            while let Some((_, proposal)) = self.held.pop_front() {
+                bytes += proposal.bytes();
+                if proposal.only_in.is_some() && proposal.only_in != leader_term {
                     continue;
                 }
-                ids.push(held.id);
-                entries.push(held.entry);
+                ids.push(proposal.id);
+                entries.push(proposal.entry);
                 if bytes as u64 >= self.config.message_bytes_max {
                     break;
                 }
@@ -67,7 +66,7 @@ impl Consensus {
         };
         message.set_msg_type(MessageType::MsgPropose);
         message.set_entries(entries.into());
-        // The other reasons for which the crate drops proposals were looked at before.
+        // All other reasons for raft-rs to drop a proposal were ruled out earlier.
         raft.step(message).map_err(|_| Refusal::Removed)
     }
 
@@ -81,8 +80,7 @@ impl Consensus {
         }
     }
 
-    /// Carries out one batch of the crate's wishes. Returns whether it held more than committed
-    /// entries.
+    /// Returns whether the `Ready` contained anything besides committed entries.
     pub(super) fn turn(&mut self) -> bool {
         let credit = if self.flow.is_backed_up() {
             0
@@ -101,7 +99,7 @@ impl Consensus {
         let snapshot = self.begin_install(&ready);
         let mut progress = self.append(&mut ready);
         if let Some(index) = snapshot {
-            // The crate counts a batch as a whole, so the state waits for the last part of it.
+            // raft-rs persists a `Ready` as a unit, so the snapshot waits for its last write.
             self.installing.push_back((self.gates.last_ticket(), index));
         }
         for message in ready.take_messages() {
@@ -133,8 +131,8 @@ impl Consensus {
         progress
     }
 
-    /// Tells the log of a checkpoint. Everything the crate had was handed out before, so the hard
-    /// state reaches no entry that the log was not given.
+    /// Appends the WAL record for a checkpoint. All pending entries were appended first, so the commit index
+    /// is never beyond the WAL.
     pub(super) fn record_checkpoint(&mut self) {
         if let Some(snapshot) = self.checkpointed.take() {
             let hard_state = convert::hard_state_out(&self.node.raft.hard_state());
@@ -147,7 +145,7 @@ impl Consensus {
         }
     }
 
-    /// A snapshot takes the place of the log: in memory now, on the disk with the next ticket.
+    /// Replaces the log with a snapshot: in memory now, on disk with the next ticket.
     fn begin_install(&mut self, ready: &Ready) -> Option<LogIndex> {
         let snapshot = ready.snapshot();
         let metadata = snapshot.get_metadata();
@@ -158,7 +156,7 @@ impl Consensus {
         self.node.mut_store().restore(metadata);
         self.flow.clear();
         self.configured = index;
-        // Entries that came with it are committed too, but stand behind this record.
+        // Later entries may be committed too, but they follow this record and a torn write could lose them.
         let mut hard_state = convert::hard_state_out(&self.node.raft.hard_state());
         hard_state.commit = Some(index.0);
         self.outputs.push_back(Output::AppendSnapshot {
@@ -170,13 +168,12 @@ impl Consensus {
         Some(index)
     }
 
-    /// Sends what is new in log and raft state to the disk, and keeps back the messages that
-    /// promise it.
+    /// Submits new entries and hard state to the WAL, and holds back the messages that depend on them.
     pub(super) fn append(&mut self, ready: &mut Ready) -> bool {
         let entries = ready.take_entries();
         self.node.mut_store().append(&entries);
         let hard_state = ready.hs().map(convert::hard_state_out);
-        // A snapshot moves the commit index, so there is something to write behind it.
+        // A snapshot advances the commit index, so a write always follows it.
         let progress = hard_state.is_some() || !entries.is_empty();
         let must_sync = ready.must_sync();
         if progress {
@@ -194,12 +191,12 @@ impl Consensus {
         }
         let messages = ready.take_persisted_messages();
         let progress = progress || !messages.is_empty();
-        let (promises, free): (Vec<_>, Vec<_>) = messages.into_iter().partition(promises);
+        let (gated, sendable): (Vec<_>, Vec<_>) = messages.into_iter().partition(promises);
         let out = |message| send(convert::message_out(message));
-        self.outputs.extend(free.into_iter().map(out));
-        let promises = promises.into_iter().map(convert::message_out).collect();
-        if let Some(free) = self.gates.follow(ready.number(), promises) {
-            self.outputs.extend(free.into_iter().map(send));
+        self.outputs.extend(sendable.into_iter().map(out));
+        let gated = gated.into_iter().map(convert::message_out).collect();
+        if let Some(sendable) = self.gates.follow(ready.number(), gated) {
+            self.outputs.extend(sendable.into_iter().map(send));
         }
         progress
     }
@@ -230,8 +227,7 @@ impl Consensus {
     }
 }
 
-/// Whether a message of a member that does not lead promises what must be durable first. The others
-/// only ask, or say that they hear the leader.
+/// Whether a non-leader's message acknowledges state that must be durable before it is sent.
 fn promises(message: &eraftpb::Message) -> bool {
     !matches!(
         message.msg_type,

@@ -1,4 +1,4 @@
-//! Some members and the messages between them, which travel as bytes.
+//! A test cluster that encodes and decodes every message.
 
 use kvorum_proto::raftpb;
 use prost::Message as _;
@@ -27,7 +27,7 @@ impl Cluster {
         Cluster { members }
     }
 
-    /// Syncs and delivers until nothing moves.
+    /// Syncs disks and delivers messages until no work is left.
     pub(super) fn settle(&mut self) {
         loop {
             for member in &mut self.members {
@@ -73,7 +73,7 @@ impl Cluster {
         self.settle();
     }
 
-    /// Waits for a leader and returns its place.
+    /// Returns the leader's index in `members`.
     pub(super) fn elect(&mut self) -> usize {
         for _ in 0..2 * config(1).election_ticks {
             self.tick();

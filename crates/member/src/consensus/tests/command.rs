@@ -1,4 +1,4 @@
-//! The words of a command, and the inputs that some commands stand for.
+//! Parses script commands and converts them to consensus inputs.
 
 use std::str::FromStr;
 
@@ -9,7 +9,7 @@ use kvorum_proto::raftpb;
 use super::super::{Config, History, Input, PeerRecord, Proposal, ReadToken, SnapshotNumber};
 use super::member::{FOUNDERS, Part, config};
 
-/// A verb, then words by place, then options as `NAME=VALUE`.
+/// A verb, positional arguments, and `NAME=VALUE` options.
 pub(super) struct Command<'a> {
     pub(super) verb: &'a str,
     words: Vec<&'a str>,
@@ -31,14 +31,13 @@ impl<'a> Command<'a> {
 
     pub(super) fn word(&self, at: usize) -> &'a str {
         let word = self.words.get(at);
-        word.unwrap_or_else(|| panic!("{} needs more words", self.verb))
+        word.unwrap_or_else(|| panic!("{} needs more arguments", self.verb))
     }
 
     pub(super) fn number(&self, at: usize) -> u64 {
         number(self.word(at))
     }
 
-    /// The number there, or 1 if there is none.
     pub(super) fn count(&self, at: usize) -> u64 {
         self.words.get(at).map_or(1, |word| number(word))
     }
@@ -87,7 +86,7 @@ impl<'a> Command<'a> {
         (number(first)..=number(last)).map(proposal).collect()
     }
 
-    /// The input for the member named first, if the command is one.
+    /// Returns `None` if the command is not a consensus input.
     pub(super) fn input(&self) -> Option<Input> {
         let input = match self.verb {
             "propose" => Input::Propose(self.proposals()),
@@ -118,7 +117,7 @@ impl<'a> Command<'a> {
         Some(input)
     }
 
-    /// Reads `MEMBER KIND NODE`, where a kind may be a number, and the request as the option `id`.
+    /// Parses `MEMBER KIND NODE [id=REQUEST]`. `KIND` may be a number.
     fn conf_change(&self) -> raftpb::ConfChange {
         let name = format!("ConfChange{}", self.word(1));
         let kind = raftpb::ConfChangeType::from_str_name(&name);

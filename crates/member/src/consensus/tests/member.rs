@@ -13,10 +13,9 @@ use super::super::{Config, Consensus, InitialMember, Input, Output, Proposal};
 /// The members of a restored cluster.
 pub(super) const FOUNDERS: [u64; 3] = [1, 2, 3];
 
-/// What a test can pause in a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Part {
-    /// Inputs are taken, but not polled for.
+    /// Inputs are accepted, but `poll` is not called.
     Poll,
     /// Committed entries wait.
     Apply,
@@ -26,7 +25,7 @@ pub(super) enum Part {
     Network,
 }
 
-/// A member whose disk keeps only what [`TestMember::sync`] was called for.
+/// A member whose writes become durable only on [`TestMember::sync`].
 pub(super) struct TestMember {
     pub(super) consensus: Consensus,
     config: Config,
@@ -38,9 +37,9 @@ pub(super) struct TestMember {
     /// Committed entries that wait while apply is paused.
     unapplied: Vec<Vec<raftpb::Entry>>,
     pub(super) applied: Vec<raftpb::Entry>,
-    /// Messages that nobody has taken yet.
+    /// Undelivered messages.
     pub(super) sent: Vec<raftpb::Message>,
-    /// Everything that came out, in order.
+    /// All outputs, in order.
     pub(super) outputs: Vec<Output>,
 }
 
@@ -73,11 +72,11 @@ impl TestMember {
             context: Bytes::from_static(b"{}"),
         };
         let initial: Vec<_> = members.iter().map(initial).collect();
-        let consensus = Consensus::bootstrap(config.clone(), &initial).expect("settings fit");
+        let consensus = Consensus::bootstrap(config.clone(), &initial).expect("the configuration is valid");
         Self::new(config, consensus)
     }
 
-    /// A member whose state and log begin behind the founding entries, as a restore leaves them.
+    /// A member as `snapshot restore` creates it, with a log that starts after the founding entries.
     pub(super) fn restored(config: Config) -> Self {
         let snapshot = walpb::Snapshot {
             index: Some(3),
@@ -98,7 +97,7 @@ impl TestMember {
         Self::new(config, consensus)
     }
 
-    /// The process dies and starts again; what was not synced is gone.
+    /// Simulates a crash, which loses unsynced writes.
     pub(super) fn restart(&mut self) {
         let entries = self.durable.values().cloned().collect();
         let consensus = Consensus::restore(
@@ -107,7 +106,7 @@ impl TestMember {
             self.durable_state,
             entries,
         );
-        self.consensus = consensus.expect("the log is whole");
+        self.consensus = consensus.expect("the log is intact");
         self.unsynced.clear();
         self.unapplied.clear();
         self.applied.clear();
@@ -153,7 +152,6 @@ impl TestMember {
         }]));
     }
 
-    /// Polls until nothing more comes out.
     fn run(&mut self) {
         while !self.is_paused(Part::Poll) {
             self.consensus.poll();

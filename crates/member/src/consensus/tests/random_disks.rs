@@ -1,4 +1,4 @@
-//! A member loses its disk at a random moment of a random history, and founds the cluster anew under its old id.
+//! Randomized tests in which a member loses its disk and bootstraps again under its old ID.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,6 @@ use super::super::{Input, Output, PeerRecord};
 use super::cluster::Cluster;
 use super::member::{TestMember, config};
 
-/// Draws from a seed.
 struct Dice(u64);
 
 impl Dice {
@@ -22,24 +21,24 @@ impl Dice {
     }
 }
 
-/// What a member proposes when it has started, and is known by from then on.
+/// The entries that mark each member as started.
 const STARTED: [&[u8]; 3] = [b"0 has started", b"1 has started", b"2 has started"];
 
 struct History {
     cluster: Cluster,
     dice: Dice,
     wire: Vec<raftpb::Message>,
-    /// Cut off from the others for now.
+    /// The member that is currently cut off from the others.
     apart: Option<usize>,
-    /// Asks its peers what they know of it, whenever it starts.
+    /// The member that checks its peers' member lists on every start.
     asks: Option<usize>,
-    /// What was ever applied anywhere, by index.
+    /// Every entry applied on any member, by index.
     agreed: BTreeMap<u64, raftpb::Entry>,
     next_id: u64,
 }
 
 impl History {
-    /// Three members that have started and know it of each other.
+    /// Creates three members that all list each other as started.
     fn begin(seed: u64) -> Self {
         let mut cluster = Cluster::new(3);
         let leader = cluster.elect();
@@ -60,20 +59,19 @@ impl History {
         }
     }
 
-    /// One random event.
     fn step(&mut self) {
-        let place = self.dice.below(3);
+        let index = self.dice.below(3);
         match self.dice.below(32) {
-            0 => self.apart = Some(place),
+            0 => self.apart = Some(index),
             1 | 2 => self.apart = None,
             3 if !self.wire.is_empty() => drop(self.take_message()),
-            4 => self.restart(place),
+            4 => self.restart(index),
             5..9 => {
                 self.next_id += 1;
-                self.cluster.members[place].propose(self.next_id, b"x");
+                self.cluster.members[index].propose(self.next_id, b"x");
             }
-            9..16 => self.cluster.members[place].input(Input::Tick),
-            16..22 => self.cluster.members[place].sync(),
+            9..16 => self.cluster.members[index].input(Input::Tick),
+            16..22 => self.cluster.members[index].sync(),
             _ if !self.wire.is_empty() => {
                 let message = self.take_message();
                 let ends = [message.from(), message.to()].map(|id| Some(id as usize - 1));
@@ -86,20 +84,19 @@ impl History {
         self.wire.extend(self.cluster.take_sent());
     }
 
-    fn restart(&mut self, place: usize) {
-        let member = &mut self.cluster.members[place];
+    fn restart(&mut self, index: usize) {
+        let member = &mut self.cluster.members[index];
         member.restart();
-        if self.asks == Some(place) {
+        if self.asks == Some(index) {
             member.consensus.await_peers();
         }
     }
 
     fn take_message(&mut self) -> raftpb::Message {
-        let place = self.dice.below(self.wire.len());
-        self.wire.swap_remove(place)
+        let index = self.dice.below(self.wire.len());
+        self.wire.swap_remove(index)
     }
 
-    /// Whether all members have applied the same so far.
     fn agrees(&mut self) -> bool {
         let applied = self.cluster.members.iter().flat_map(|it| &it.applied);
         for entry in applied {
@@ -111,19 +108,18 @@ impl History {
         true
     }
 
-    /// A member's process ends, and it starts with an empty disk and the flags of its first start.
-    fn lose_disk(&mut self, place: usize, asks: bool) {
-        let id = place as u64 + 1;
+    /// Restarts a member with an empty disk and its original flags.
+    fn lose_disk(&mut self, index: usize, checks_peers: bool) {
+        let id = index as u64 + 1;
         let mut member = TestMember::bootstrap(config(id), &[1, 2, 3]);
-        if asks {
+        if checks_peers {
             assert!(member.consensus.await_peers());
-            self.asks = Some(place);
+            self.asks = Some(index);
         }
         member.settle();
-        self.cluster.members[place] = member;
+        self.cluster.members[index] = member;
     }
 
-    /// The member without its disk asks one of the others, unless that is cut off.
     fn ask(&mut self, lost: usize) {
         let peer = (lost + 1 + self.dice.below(2)) % 3;
         let cut_off = [Some(lost), Some(peer)].contains(&self.apart);
@@ -135,25 +131,24 @@ impl History {
         } else {
             PeerRecord::NotStarted
         };
-        let told = Input::PeerRecord(MemberId(peer as u64 + 1), record);
-        self.cluster.members[lost].input(told);
+        let input = Input::PeerRecord(MemberId(peer as u64 + 1), record);
+        self.cluster.members[lost].input(input);
     }
 }
 
-/// Whether nothing that was agreed on is lost with one disk.
-fn survives(seed: u64, asks: bool) -> bool {
-    let mut history = History::begin(seed);
-    let lost = history.dice.below(3);
-    let before = 40 + history.dice.below(200);
+fn survives(seed: u64, checks_peers: bool) -> bool {
+    let mut run = History::begin(seed);
+    let lost = run.dice.below(3);
+    let before = 40 + run.dice.below(200);
     for step in 0..before + 600 {
         if step == before {
-            history.lose_disk(lost, asks);
+            run.lose_disk(lost, checks_peers);
         }
-        if asks && step > before && history.dice.below(8) == 0 {
-            history.ask(lost);
+        if checks_peers && step > before && run.dice.below(8) == 0 {
+            run.ask(lost);
         }
-        history.step();
-        if !history.agrees() {
+        run.step();
+        if !run.agrees() {
             return false;
         }
     }
@@ -164,19 +159,19 @@ fn survives(seed: u64, asks: bool) -> bool {
 fn lost_disk_loses_no_agreed_entry() {
     let wrong = (0..400).find(|&seed| !survives(seed, true));
     assert_eq!(wrong, None, "the seed that lost an entry");
-    // The same histories do harm when the member asks nobody.
+    // Without the peer check, some of the same seeds do lose entries.
     assert!((0..400).any(|seed| !survives(seed, false)));
 }
 
 #[test]
 fn no_disk_is_suspected_without_reason() {
     for seed in 0..400 {
-        let mut history = History::begin(seed);
+        let mut run = History::begin(seed);
         for _ in 0..600 {
-            history.step();
-            assert!(history.agrees(), "seed {seed}");
+            run.step();
+            assert!(run.agrees(), "seed {seed}");
         }
-        for member in &history.cluster.members {
+        for member in &run.cluster.members {
             let suspected = |output: &Output| matches!(output, Output::WrongDisk(_));
             assert!(!member.outputs.iter().any(suspected), "seed {seed}");
         }

@@ -1,7 +1,7 @@
-//! Scripts: commands, and below each what the members did. The files are in `testdata`.
+//! Runs the scripts in `testdata`, which list commands and their expected output.
 //!
-//! A line reads `MEMBER: WHAT`. `settle`, `wait` and `write` sync and deliver until nothing moves,
-//! and leave out appends and messages; the other commands show all that a member does by itself.
+//! Output lines have the form `MEMBER: OUTPUT`. `settle`, `wait` and `write` run the cluster until it is idle
+//! and omit appends and messages. Other commands show every output.
 
 use std::fmt::Write as _;
 
@@ -56,8 +56,8 @@ fn a_wrong_disk_is_recognized() {
     check(include_str!("../testdata/wrong_disk.txt"));
 }
 
-/// Runs a script and compares. Lines with `> ` are commands, lines with `# ` comments; the others
-/// are what the members did. To write a script, write the commands and take the rest from the failure.
+/// Lines starting with `> ` are commands, `#` comments, and the rest expected output. For a new script, write
+/// the commands and copy the output from the failure.
 fn check(script: &str) {
     let mut cluster = Cluster::new(1);
     let mut actual = String::new();
@@ -71,7 +71,7 @@ fn check(script: &str) {
     }
     assert!(
         actual == script,
-        "the members did not do what the script says, but this:\n{actual}"
+        "script output differs; actual output:\n{actual}"
     );
 }
 
@@ -79,11 +79,11 @@ fn run(cluster: &mut Cluster, command: &Command<'_>, text: &mut String) {
     match command.verb {
         "settle" => cluster.settle(),
         "wait" => (0..command.number(0)).for_each(|_| cluster.tick()),
-        // Proposes one after the other, and settles each time.
+        // Proposes one at a time, running until idle after each.
         "write" => {
-            let place = command.number(0) as usize - 1;
+            let index = command.number(0) as usize - 1;
             for proposal in command.proposals() {
-                cluster.members[place].input(Input::Propose(vec![proposal]));
+                cluster.members[index].input(Input::Propose(vec![proposal]));
                 cluster.settle();
             }
         }
@@ -92,7 +92,7 @@ fn run(cluster: &mut Cluster, command: &Command<'_>, text: &mut String) {
             let ids = command.numbers();
             *cluster = Cluster::bootstrap(&ids, |id| command.config(id));
         }
-        // That many members with durable logs. The first one leads, or none.
+        // Creates N members with durable logs. `cluster` also elects member 1.
         "cluster" | "leaderless" => {
             let ids: Vec<_> = (1..=command.number(0)).collect();
             *cluster = Cluster::bootstrap(&ids, |id| command.config(id));
@@ -130,11 +130,11 @@ fn run(cluster: &mut Cluster, command: &Command<'_>, text: &mut String) {
     }
 }
 
-/// Commands whose first word is a member.
+/// Runs a command whose first argument is a member ID.
 fn run_member(cluster: &mut Cluster, command: &Command<'_>, text: &mut String) {
     let id = command.number(0);
     let member = &mut cluster.members[id as usize - 1];
-    let mut say = |line: String| writeln!(text, "{line}").unwrap();
+    let mut print_line = |line: String| writeln!(text, "{line}").unwrap();
     match command.verb {
         "tick" => (0..command.count(1)).for_each(|_| member.input(Input::Tick)),
         "sync" => member.sync(),
@@ -143,11 +143,11 @@ fn run_member(cluster: &mut Cluster, command: &Command<'_>, text: &mut String) {
         "restart" => member.restart(),
         "roll-back" => member.roll_back(command.number(1)),
         "restore" => *member = TestMember::restored(command.config(id)),
-        "await-peers" => say(show::waits(id, member.consensus.await_peers())),
-        "await-histories" => say(show::waits(id, member.consensus.await_histories())),
-        "status" => say(show::status(id, &member.consensus)),
-        "log" => say(show::log(id, &member.consensus)),
-        "conf" => say(show::conf(id, &member.consensus)),
+        "await-peers" => print_line(show::waits(id, member.consensus.await_peers())),
+        "await-histories" => print_line(show::waits(id, member.consensus.await_histories())),
+        "status" => print_line(show::status(id, &member.consensus)),
+        "log" => print_line(show::log(id, &member.consensus)),
+        "conf" => print_line(show::conf(id, &member.consensus)),
         other => match command.input() {
             Some(input) => member.input(input),
             None => panic!("no such command: {other}"),

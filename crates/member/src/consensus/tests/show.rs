@@ -1,4 +1,4 @@
-//! What a member did, in words.
+//! Formats consensus outputs for scripts.
 
 use std::fmt::Write as _;
 
@@ -7,11 +7,10 @@ use prost::Message as _;
 
 use super::super::{Consensus, Leadership, Output};
 
-/// More entries than this are shown by the first and the last one.
+/// Longer lists show only their first and last entry.
 const ENTRIES_MAX: usize = 4;
 
-/// One line for each output, in order. Neighboring commits share a line, as the size of batches has
-/// tests of its own.
+/// One line per output. Consecutive commits share a line, because batching is tested separately.
 pub(super) fn outputs(member: u64, outputs: Vec<Output>) -> String {
     let mut text = String::new();
     let mut committed = Vec::new();
@@ -31,12 +30,12 @@ pub(super) fn outputs(member: u64, outputs: Vec<Output>) -> String {
 pub(super) fn shorten(outputs: &mut Vec<Output>) {
     let is_leadership = |output: &Output| matches!(output, Output::Leadership(_));
     let last = outputs.iter().rposition(is_leadership);
-    let mut places = 0..;
+    let mut positions = 0..;
     outputs.retain(|output| {
-        let place = places.next();
+        let position = positions.next();
         match output {
             Output::Append(_) | Output::Send(_) => false,
-            Output::Leadership(_) => place == last,
+            Output::Leadership(_) => position == last,
             _ => true,
         }
     });
@@ -116,7 +115,7 @@ fn entries(entries: &[raftpb::Entry]) -> String {
 }
 
 fn entry(entry: &raftpb::Entry) -> String {
-    let place = format!("{}/{}", entry.index(), entry.term());
+    let position = format!("{}/{}", entry.index(), entry.term());
     if entry.r#type() == raftpb::EntryType::EntryConfChange {
         let change = raftpb::ConfChange::decode(entry.data()).unwrap();
         let kind = change.r#type().as_str_name();
@@ -125,16 +124,15 @@ fn entry(entry: &raftpb::Entry) -> String {
             0 => String::new(),
             id => format!(" id={id}"),
         };
-        return format!("[{place} {kind} {}{id}]", change.node_id());
+        return format!("[{position} {kind} {}{id}]", change.node_id());
     }
     match entry.data().len() {
-        0 => format!("[{place}]"),
-        1..=16 => format!("[{place} {}]", String::from_utf8_lossy(entry.data())),
-        bytes => format!("[{place} <{bytes}>]"),
+        0 => format!("[{position}]"),
+        1..=16 => format!("[{position} {}]", String::from_utf8_lossy(entry.data())),
+        bytes => format!("[{position} <{bytes}>]"),
     }
 }
 
-/// Where a member stands.
 pub(super) fn status(member: u64, consensus: &Consensus) -> String {
     let status = consensus.status();
     let mut text = format!("{member}: {}", leadership(&status.leadership));
@@ -150,7 +148,6 @@ pub(super) fn status(member: u64, consensus: &Consensus) -> String {
     text
 }
 
-/// What the log in memory holds.
 pub(super) fn log(member: u64, consensus: &Consensus) -> String {
     let (trimmed, replayed) = (consensus.trimmed().0, consensus.replay_end().0);
     let first_start = if consensus.is_first_start() {
@@ -169,7 +166,6 @@ pub(super) fn conf(member: u64, consensus: &Consensus) -> String {
     format!("{member}: voters={voters:?} learners={learners:?}{idle}")
 }
 
-/// Whether a member waits for what its peers say.
 pub(super) fn waits(member: u64, waits: bool) -> String {
     let waits = if waits { "waits" } else { "does not wait" };
     format!("{member}: {waits}")

@@ -1,4 +1,4 @@
-//! One of three goes on alone.
+//! Tests `--force-new-cluster` on one member of three.
 
 use kvorum_proto::raftpb::{Entry, EntryType, Message, MessageType};
 
@@ -16,7 +16,6 @@ pub(super) fn three() -> Vec<InitialMember> {
     (1..=3).map(initial).collect()
 }
 
-/// The entry of a put, by the request that asked for it.
 pub(super) fn put_entry(index: u64, request: u64, key: &str) -> Entry {
     let request = InternalRaftRequest {
         header: Some(RequestHeader {
@@ -37,7 +36,7 @@ pub(super) fn put_entry(index: u64, request: u64, key: &str) -> Entry {
     }
 }
 
-/// A follower that has `a` and `b` from its leader, and of `c` only the entry.
+/// A follower on which `a` and `b` are committed and `c` is only appended.
 pub(super) fn follower() -> World {
     let disk = MemoryDisk::default();
     let metadata = Metadata {
@@ -45,10 +44,10 @@ pub(super) fn follower() -> World {
         cluster: ClusterId(9),
     };
     let opened = wal::create(&disk, Path::new(WAL), metadata, OPTIONS).expect("an empty disk");
-    let mut world = World::begin(0, disk, opened, |_, log, apply, lease| {
+    let mut fixture = World::begin(0, disk, opened, |_, log, apply, lease| {
         Core::bootstrap(config(), &three(), log, apply, lease)
     });
-    world.settle();
+    fixture.settle();
     let put = |(index, key): (u64, &str)| put_entry(index, 77 + index, key);
     let message = Message {
         r#type: Some(MessageType::MsgApp as i32),
@@ -61,8 +60,8 @@ pub(super) fn follower() -> World {
         commit: Some(3),
         ..Default::default()
     };
-    world.core.input(Input::Message(Box::new(message)));
-    world.settle();
+    fixture.core.input(Input::Message(Box::new(message)));
+    fixture.settle();
     let message = Message {
         r#type: Some(MessageType::MsgHeartbeat as i32),
         to: Some(MEMBER.0),
@@ -71,76 +70,75 @@ pub(super) fn follower() -> World {
         commit: Some(5),
         ..Default::default()
     };
-    world.core.input(Input::Message(Box::new(message)));
-    world.settle();
-    // The commit index goes to the disk when the log has been quiet from one tick to the next.
+    fixture.core.input(Input::Message(Box::new(message)));
+    fixture.settle();
+    // The commit index is flushed after one idle tick interval.
     for _ in 0..2 {
-        world.core.input(Input::Tick);
-        world.settle();
+        fixture.core.input(Input::Tick);
+        fixture.settle();
     }
-    world
+    fixture
 }
 
-/// Starts again after a loss of power, alone.
-fn force(world: World, run: u64) -> (World, rescue::Rescue) {
-    let (disk, opened) = world.lose_power();
+fn force(fixture: World, run: u64) -> (World, rescue::Rescue) {
+    let (disk, opened) = fixture.lose_power();
     let mut forced = None;
-    let world = World::begin(run, disk, opened, |mut recovered, log, apply, lease| {
-        let roster = &apply.cluster().roster;
-        let rescue = rescue::go_alone(MEMBER, roster, &mut recovered).expect("a voter");
+    let fixture = World::begin(run, disk, opened, |mut recovered, log, apply, lease| {
+        let membership = &apply.cluster().roster;
+        let rescue = rescue::go_alone(MEMBER, membership, &mut recovered).expect("a voter");
         let changes = forced.insert(rescue).changes.clone();
         Core::restore_alone(config(), recovered, changes, log, apply, lease)
     });
-    (world, forced.expect("it was asked"))
+    (fixture, forced.expect("the constructor was called"))
 }
 
-fn members(world: &World) -> Vec<u64> {
-    let roster = &world.core.apply().cluster().roster;
-    roster.members().map(|member| member.id().0).collect()
+fn members(fixture: &World) -> Vec<u64> {
+    let membership = &fixture.core.apply().cluster().roster;
+    membership.members().map(|member| member.id().0).collect()
 }
 
 #[test]
 fn one_of_three_goes_on_alone_with_its_whole_log() {
-    let world = follower();
-    assert_eq!(world.core.status().committed, LogIndex(5));
-    let (mut world, rescue) = force(world, 1);
+    let fixture = follower();
+    assert_eq!(fixture.core.status().committed, LogIndex(5));
+    let (mut fixture, rescue) = force(fixture, 1);
     assert_eq!((rescue.adopted, rescue.discarded), (1, 0));
     assert_eq!(rescue.removed, [MemberId(2), MemberId(3)]);
-    world.settle();
-    assert_eq!(members(&world), [MEMBER.0]);
-    assert!(world.core.status().leadership.alone);
-    let present = |world: &World, key| world.value(key).is_some();
-    // The leader may have told a client that `c` is there.
-    assert!(["a", "b", "c"].iter().all(|key| present(&world, key)));
-    let id = world.put("d", "1");
-    world.settle();
-    assert!(matches!(world.replies[&id], Ok(Response::Put(_))));
+    fixture.settle();
+    assert_eq!(members(&fixture), [MEMBER.0]);
+    assert!(fixture.core.status().leadership.alone);
+    let present = |fixture: &World, key| fixture.value(key).is_some();
+    // The leader may have acknowledged `c` to a client.
+    assert!(["a", "b", "c"].iter().all(|key| present(&fixture, key)));
+    let id = fixture.put("d", "1");
+    fixture.settle();
+    assert!(matches!(fixture.replies[&id], Ok(Response::Put(_))));
 
-    // It stays so without the flag, and the flag left standing loses nothing.
-    let mut world = world.crash(2);
-    world.settle();
-    assert_eq!(members(&world), [MEMBER.0]);
-    let id = world.put("e", "1");
-    world.settle();
-    assert!(matches!(world.replies[&id], Ok(Response::Put(_))));
-    let (mut world, rescue) = force(world, 3);
+    // The new membership survives a normal restart, and forcing again loses nothing.
+    let mut fixture = fixture.crash(2);
+    fixture.settle();
+    assert_eq!(members(&fixture), [MEMBER.0]);
+    let id = fixture.put("e", "1");
+    fixture.settle();
+    assert!(matches!(fixture.replies[&id], Ok(Response::Put(_))));
+    let (mut fixture, rescue) = force(fixture, 3);
     assert_eq!((rescue.changes.len(), rescue.discarded), (0, 0));
-    world.settle();
-    assert!(present(&world, "d") && present(&world, "e"));
+    fixture.settle();
+    assert!(present(&fixture, "d") && present(&fixture, "e"));
 }
 
 #[test]
 fn power_lost_before_the_changes_are_durable_leaves_three_members() {
-    let (mut world, _) = force(follower(), 1);
-    world.run();
-    assert_eq!(world.jobs.len(), 1, "the changes are on their way");
-    assert!(!world.core.status().leadership.alone);
-    let mut world = world.crash(2);
-    world.settle();
-    assert_eq!(members(&world), [1, 2, 3]);
-    // Once more.
-    let (mut world, rescue) = force(world, 3);
+    let (mut fixture, _) = force(follower(), 1);
+    fixture.run();
+    assert_eq!(fixture.jobs.len(), 1, "the changes are not durable yet");
+    assert!(!fixture.core.status().leadership.alone);
+    let mut fixture = fixture.crash(2);
+    fixture.settle();
+    assert_eq!(members(&fixture), [1, 2, 3]);
+    // A second attempt succeeds.
+    let (mut fixture, rescue) = force(fixture, 3);
     assert_eq!(rescue.changes.len(), 2);
-    world.settle();
-    assert_eq!(members(&world), [MEMBER.0]);
+    fixture.settle();
+    assert_eq!(members(&fixture), [MEMBER.0]);
 }

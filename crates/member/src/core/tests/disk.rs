@@ -1,5 +1,4 @@
-//! A disk in memory that loses, at a crash, every byte that was not synced. Names are durable at
-//! once.
+//! An in-memory disk that loses unsynced data on a crash. Directory entries are durable immediately.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,15 +19,14 @@ type Contents = Arc<Mutex<Bytes>>;
 #[derive(Clone, Debug, Default)]
 pub(super) struct MemoryDisk {
     files: Arc<Mutex<BTreeMap<PathBuf, Contents>>>,
-    /// Bytes that it says it has room for; none: without an end. It takes more.
+    /// The reported capacity, which is not enforced. `None` is unlimited.
     total_bytes: Arc<Mutex<Option<u64>>>,
-    /// How many calls that make something durable go well before one finds the disk full; none: all do.
+    /// Number of syncs that succeed before one fails with a full disk. `None` never fails.
     syncs_left: SyncsLeft,
 }
 
 type SyncsLeft = Arc<Mutex<Option<usize>>>;
 
-/// A file of it.
 #[derive(Debug)]
 pub(super) struct MemoryFile {
     contents: Contents,
@@ -36,28 +34,25 @@ pub(super) struct MemoryFile {
 }
 
 impl MemoryDisk {
-    /// A bit of a file is wrong from now on; the second time it is right again.
     pub(super) fn flip(&self, file: &Path, offset: usize) {
         let files = hold(&self.files);
         hold(&files[file]).cached[offset] ^= 4;
     }
 
-    /// It has room for so many bytes.
     pub(super) fn set_total(&self, bytes: u64) {
         *hold(&self.total_bytes) = Some(bytes);
     }
 
-    /// After so many calls that make something durable one finds the disk full.
     pub(super) fn fill_up_after(&self, syncs: usize) {
         *hold(&self.syncs_left) = Some(syncs);
     }
 
-    /// Whether that call is still to come; from now on it does not.
+    /// Returns true if the fault had not fired yet.
     pub(super) fn has_room_after_all(&self) -> bool {
         hold(&self.syncs_left).take().is_some()
     }
 
-    /// Power is lost.
+    /// Discards unsynced data.
     pub(super) fn crash(&self) {
         for contents in hold(&self.files).values() {
             let mut bytes = hold(contents);
@@ -67,7 +62,7 @@ impl MemoryDisk {
 }
 
 fn hold<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("one thread")
+    mutex.lock().expect("the mutex is not poisoned")
 }
 
 fn missing() -> io::Error {
@@ -120,7 +115,7 @@ impl Vfs for MemoryDisk {
             .cloned()
             .collect();
         for path in moved {
-            let rest = path.strip_prefix(from).expect("filtered by it");
+            let rest = path.strip_prefix(from).expect("filtered by this prefix");
             let target = if rest.as_os_str().is_empty() {
                 to.to_owned()
             } else {

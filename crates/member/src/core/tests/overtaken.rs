@@ -1,4 +1,4 @@
-//! The state of the leader overtakes a follower whose clients wait for entries that are in it.
+//! Tests a follower that receives a snapshot covering its own pending proposals.
 
 use kvorum_proto::raftpb::{Message, MessageType, Snapshot};
 
@@ -6,10 +6,8 @@ use super::alone::{LEADER, follower, put_entry, three};
 use super::*;
 use crate::backend::Backend;
 
-/// The last entry in the state that comes.
 const STATE_AT: u64 = 8;
 
-/// A message from the leader.
 fn message(kind: MessageType) -> Message {
     Message {
         r#type: Some(kind as i32),
@@ -20,19 +18,19 @@ fn message(kind: MessageType) -> Message {
     }
 }
 
-/// The leader's state, with all that this member has and the put of this request, and the message before it.
-fn state(world: &World, request: u64) -> Input {
+/// The snapshot holds all of the follower's entries, plus the put with the ID `request`.
+fn state(fixture: &World, request: u64) -> Input {
     let (mut entries, _) = consensus::initial_entries(&three());
     let puts = ["a", "b", "c"].into_iter().zip(4..);
     entries.extend(puts.map(|(key, index)| put_entry(index, 77 + index, key)));
     entries.push(put_entry(7, request, "overtaken"));
     entries.push(put_entry(STATE_AT, 85, "d"));
-    let mut state = Apply::new(world.core.apply().local());
+    let mut state = Apply::new(fixture.core.apply().local());
     state.input(apply::Input::Committed(entries));
     while state.take_effect().is_some() {}
     let metadata = Backend::new(&state).metadata();
-    let received = checkpoint::receive(&world.state, &mut state);
-    assert!(received.expect("the disk works"), "it is new");
+    let received = checkpoint::receive(&fixture.state, &mut state);
+    assert!(received.expect("the disk works"), "the snapshot is newer than the checkpoint");
     let snapshot = Snapshot {
         data: None,
         metadata: Some(metadata),
@@ -46,65 +44,64 @@ fn state(world: &World, request: u64) -> Input {
     }
 }
 
-/// How often it was said by now that answers are lost.
-fn lost(world: &World) -> usize {
-    let lines = world.trace.iter();
+fn lost(fixture: &World) -> usize {
+    let lines = fixture.trace.iter();
     lines.filter(|line| *line == "AnswersLost").count()
 }
 
 #[test]
 fn who_waits_for_what_a_state_holds_is_told_when_what_follows_it_is_answered() {
-    let mut world = follower();
-    let (overtaken, behind) = (world.put("overtaken", "1"), world.put("behind", "1"));
-    world.settle();
-    let state = state(&world, overtaken);
-    world.core.input(state);
-    world.settle();
-    assert_eq!(world.core.apply().applied(), LogIndex(STATE_AT));
-    assert!(world.value("overtaken").is_some(), "it was done");
-    assert_eq!((lost(&world), world.replies.len()), (0, 0), "too early");
+    let mut fixture = follower();
+    let (covered, later) = (fixture.put("overtaken", "1"), fixture.put("behind", "1"));
+    fixture.settle();
+    let state = state(&fixture, covered);
+    fixture.core.input(state);
+    fixture.settle();
+    assert_eq!(fixture.core.apply().applied(), LogIndex(STATE_AT));
+    assert!(fixture.value("overtaken").is_some(), "the snapshot contains the put");
+    assert_eq!((lost(&fixture), fixture.replies.len()), (0, 0), "too early");
 
-    // What the leader had committed by then is one entry more than the state.
-    let asks = |it: &&Message| it.r#type() == MessageType::MsgReadIndex;
-    let question = world.sent.iter().find(asks).expect("it asks");
-    let answer = Message {
-        entries: question.entries.clone(),
+    // The leader has committed one entry beyond the snapshot.
+    let is_read_index = |it: &&Message| it.r#type() == MessageType::MsgReadIndex;
+    let request = fixture.sent.iter().find(is_read_index).expect("a read index request was sent");
+    let response = Message {
+        entries: request.entries.clone(),
         index: Some(STATE_AT + 1),
         ..message(MessageType::MsgReadIndexResp)
     };
-    world.core.input(Input::Message(Box::new(answer)));
-    world.settle();
+    fixture.core.input(Input::Message(Box::new(response)));
+    fixture.settle();
     assert_eq!(
-        lost(&world),
+        lost(&fixture),
         0,
-        "before the entry behind the state is applied"
+        "before the entry after the snapshot is applied"
     );
     let append = Message {
         log_term: Some(2),
         index: Some(STATE_AT),
         commit: Some(STATE_AT + 1),
-        entries: vec![put_entry(STATE_AT + 1, behind, "behind")],
+        entries: vec![put_entry(STATE_AT + 1, later, "behind")],
         ..message(MessageType::MsgApp)
     };
-    world.core.input(Input::Message(Box::new(append)));
-    world.settle();
-    let ids: Vec<u64> = world.replies.keys().copied().collect();
-    assert_eq!((ids, lost(&world)), (vec![behind], 1));
-    let place = |start: &str| world.trace.iter().position(|line| line.starts_with(start));
-    assert!(place("Reply") < place("AnswersLost"));
+    fixture.core.input(Input::Message(Box::new(append)));
+    fixture.settle();
+    let ids: Vec<u64> = fixture.replies.keys().copied().collect();
+    assert_eq!((ids, lost(&fixture)), (vec![later], 1));
+    let position = |start: &str| fixture.trace.iter().position(|line| line.starts_with(start));
+    assert!(position("Reply") < position("AnswersLost"));
 }
 
 #[test]
 fn without_a_leader_who_waits_is_told_in_the_end() {
-    let mut world = follower();
-    let overtaken = world.put("overtaken", "1");
-    world.settle();
-    let state = state(&world, overtaken);
-    world.core.input(state);
-    world.settle();
+    let mut fixture = follower();
+    let overtaken = fixture.put("overtaken", "1");
+    fixture.settle();
+    let state = state(&fixture, overtaken);
+    fixture.core.input(state);
+    fixture.settle();
     for _ in 0..2 * config().request_timeout_ticks {
-        world.core.input(Input::Tick);
-        world.settle();
+        fixture.core.input(Input::Tick);
+        fixture.settle();
     }
-    assert_eq!((lost(&world), world.replies.len()), (1, 0));
+    assert_eq!((lost(&fixture), fixture.replies.len()), (1, 0));
 }
