@@ -1,4 +1,4 @@
-//! The rules for writes.
+//! Executes v2 writes in batches.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -143,7 +143,6 @@ impl<'a, T: Tree> Batch<'a, T> {
         Ok(event)
     }
 
-    /// Checks a write against the existing node.
     fn check(&self, write: &Write, path: &[u8], node: &Node) -> Result<(), Error> {
         let code = match (write.action(), node.is_directory) {
             (Action::Create, _) => Code::NodeExists,

@@ -15,7 +15,7 @@ use crate::write::Write;
 pub struct Deadlines(BTreeSet<(i64, Bytes)>);
 
 impl Deadlines {
-    /// Reads all nodes of a tree.
+    /// Collects the expiry times of all nodes in a tree.
     pub fn scan(tree: &impl Tree) -> Self {
         let pairs = tree.scan(layout::NODES.into(), usize::MAX).into_iter();
         let deadlines = pairs.filter_map(|(key, value)| {
@@ -25,7 +25,7 @@ impl Deadlines {
         Self(deadlines.collect())
     }
 
-    /// Follows a change of the tree.
+    /// Updates the expiry times after a change.
     pub fn observe(&mut self, event: &Event) {
         if let Some(previous) = &event.previous {
             self.0.remove(&(previous.expiry, event.path.clone()));

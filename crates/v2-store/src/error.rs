@@ -62,7 +62,7 @@ impl Code {
     }
 }
 
-/// A refused request.
+/// An error response of the keys API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
     /// The kind of error.

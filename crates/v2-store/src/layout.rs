@@ -55,7 +55,8 @@ pub(crate) fn event(index: u64) -> Bytes {
     [EVENTS, &slot.to_be_bytes()].concat().into()
 }
 
-/// The end of the range of a prefix from this module. These end in an ASCII character.
+/// The exclusive range end for a prefix from this module. These all end in ASCII, so the increment cannot
+/// overflow.
 pub fn end_of(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
     if let Some(last) = end.last_mut() {

@@ -14,7 +14,7 @@ use crate::tree::Tree;
 use crate::write::Write;
 use crate::{layout, path};
 
-/// etcd takes an expiry before the year 2000 for an overflow, and makes the node permanent.
+/// etcd treats an expiry before the year 2000 as an overflow and makes the node permanent.
 const EXPIRY_MIN: i64 = 946_684_800 * NANOS_PER_SECOND;
 
 /// A tree in memory, as the keys that the import will write.
@@ -50,7 +50,7 @@ impl LegacyStore {
         self.pairs.has_children(path::KEYS) || self.pairs.has_children(path::USERS.as_bytes())
     }
 
-    /// Whether there is any trace of a client.
+    /// Whether it has any data or events from clients.
     pub fn was_used(&self) -> bool {
         self.has_data() || !self.pairs.scan(layout::EVENTS.into(), 1).is_empty()
     }
@@ -82,7 +82,7 @@ impl LegacyStore {
         self.pairs.insert(layout::INDEX.into(), index);
     }
 
-    /// Ends all changes. `log_index` is the same on every member, and identifies the import.
+    /// Freezes the store for import. `log_index` is the same on every member and identifies the import.
     pub fn seal(&mut self, log_index: u64) {
         self.pairs
             .insert(layout::IMPORT.into(), layout::number(log_index));

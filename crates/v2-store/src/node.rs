@@ -53,7 +53,7 @@ pub enum Action {
     Delete = 4,
     /// Removes a file if its value or index matches.
     CompareAndDelete = 5,
-    /// Removes a node whose TTL is over.
+    /// Removes a node whose TTL has expired.
     Expire = 6,
 }
 
@@ -91,7 +91,7 @@ impl Action {
 /// One change of the tree.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Event {
-    /// What happened.
+    /// The kind of change.
     #[prost(enumeration = "Action", tag = "1")]
     pub action: i32,
     /// The path of the node.

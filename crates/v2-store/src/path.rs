@@ -1,4 +1,4 @@
-//! Paths of nodes. They are bytes, because clients may send any.
+//! Node paths. They are bytes because clients may send invalid UTF-8.
 
 /// The directory that clients see as `/`. It always exists and is not stored.
 pub const KEYS: &[u8] = b"/1";

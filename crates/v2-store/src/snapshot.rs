@@ -42,7 +42,7 @@ struct SavedNode {
 /// Reads the nodes, the history and the index.
 ///
 /// # Errors
-/// The text is not a store of etcd.
+/// If the JSON is not a valid v2 store.
 pub fn decode(json: &[u8]) -> Result<LegacyStore, Error> {
     let store: SavedStore = serde_json::from_slice(json)?;
     let mut pairs = BTreeMap::from([(

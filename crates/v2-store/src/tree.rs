@@ -8,7 +8,7 @@ use crate::error::{Code, Error};
 use crate::node::{Event, Node};
 use crate::{layout, path};
 
-/// The index of a new official member. Clients take 0 to mean "from now on", so it is no good as a start.
+/// The index of a new etcd member. It cannot be 0, which clients use to mean "from now on".
 const FIRST_INDEX: u64 = 3;
 
 /// Reads the tree from the reserved keys.
