@@ -1,4 +1,5 @@
-//! Compacts the v3 history that v2 writes leave behind. v2 clients know nothing of compaction, so they would fill the quota.
+//! Compacts the v3 history created by v2 writes. v2 clients never compact, so they would otherwise fill the
+//! quota.
 
 use std::time::{Duration, Instant};
 
@@ -55,7 +56,7 @@ async fn compact(member: &Member, revision: i64) {
         .await
     {
         Ok(_) => info!(revision, "compacted the history after v2 writes"),
-        // Another member was faster.
+        // Another member compacted first.
         Err(RequestError::Compacted { .. }) => {}
         Err(error) => warn!(revision, %error, "cannot compact the history after v2 writes"),
     }

@@ -1,4 +1,4 @@
-//! Removes nodes whose TTL is over.
+//! Removes expired nodes.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::{clock, writer};
 /// How often [`remove_due`] runs, as in etcd.
 pub(crate) const INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a follower leaves an expired node to the leader, which may not serve v2.
+/// How long a follower waits for the leader, which may not serve v2, to remove an expired node.
 const FOLLOWER_DELAY_NANOS: i64 = 2 * NANOS_PER_SECOND;
 
 /// Returns when nothing is due, or nothing can be removed for now.

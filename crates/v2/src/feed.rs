@@ -73,7 +73,7 @@ impl<'a> Feed<'a> {
             action => self.state.counters.writes(action).count(true),
         }
         self.state.deadlines().observe(&event);
-        // If the revision is already compacted, one notification too many is the lesser evil.
+        // If the revision is already compacted, prefer a spurious notification to a missed one.
         let existed =
             |path: &[u8]| !matches!(view.get_at(&layout::node(path), revision - 1), Ok(None));
         self.state.watchers.notify(&event, existed);

@@ -76,7 +76,7 @@ impl KeyRequest {
 
 type Decoded<'a> = Cow<'a, [u8]>;
 
-/// Names and values. The first of a name counts, and the body comes before the query.
+/// The first occurrence of a name wins, and the body takes precedence over the query.
 struct Form<'a>(Vec<(Decoded<'a>, Decoded<'a>)>);
 
 impl<'a> Form<'a> {

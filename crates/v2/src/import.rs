@@ -1,7 +1,7 @@
 //! Moves the data that came from etcd 3.4 or 3.5 into the reserved keys.
 //!
-//! Any member may do so, also several at once or again after a crash. They all write the same sealed store, and every
-//! transaction has a condition that makes it harmless when it comes late.
+//! Any member may run the import, concurrently with others or again after a crash. All write the same sealed
+//! store, and each transaction's condition makes it a no-op if it arrives late.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,7 @@ use crate::txn;
 const CHUNK_BYTES: usize = 1 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a follower leaves the import to the leader, and the pause after a failure.
+/// How long a follower waits for the leader to import, and the delay after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Whether the cluster may have members with a v2 store of their own.

@@ -57,6 +57,7 @@ impl V2Service {
             }
             state.phase.send_replace(Phase::Importing);
             state.watchers.close_all();
+            // Avoids a busy loop if the watch keeps ending.
             sleep(expiry::INTERVAL).await;
         }
     }
@@ -69,7 +70,7 @@ impl V2Service {
         }
     }
 
-    /// Answers a request below `/v2/`.
+    /// Handles a request under `/v2/`.
     pub async fn answer(&self, request: &HttpRequest, body: HttpBody) -> HttpAnswer {
         let mut answer = self
             .route(request, body)

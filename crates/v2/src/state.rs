@@ -1,4 +1,4 @@
-//! What the handlers and the background tasks share.
+//! State shared by the handlers and background tasks.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -75,7 +75,7 @@ impl State {
             }
             if import::has_old_members(view) {
                 return Err(Code::Internal.because(
-                    "this member serves v2 data once no member of etcd 3.4 or 3.5 is left",
+                    "v2 data is unavailable on this member until no member of etcd 3.4 or 3.5 is left",
                 ));
             }
             Ok(())

@@ -11,10 +11,10 @@ use tokio::sync::mpsc;
 
 use crate::json;
 
-/// A stream with this many unread events is closed. One batch of writes must not be enough for that.
+/// A stream with this many unread events is closed. Must exceed the events in one write batch.
 const UNREAD_EVENTS_MAX: usize = 1000;
 
-/// What a client waits for.
+/// Selects the events for a watcher.
 #[derive(Clone)]
 pub(crate) struct Interest {
     pub(crate) path: Bytes,

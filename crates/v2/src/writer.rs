@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::responses::internal;
 use crate::txn;
 
-/// Requests in the queue, and in the writer's hands. Further ones wait in their connections.
+/// Limits both the queue and the current batch. Further requests wait in their connections.
 pub(crate) const WAITING_MAX: usize = 1000;
 
 /// A claim that is first in line for this long is dropped, because its member may be down.

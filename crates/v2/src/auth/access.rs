@@ -95,7 +95,7 @@ impl KeyAccess {
     }
 }
 
-/// If v2 or v3 authentication is on, requires the root role of one that is. Brings the member's view up to date first.
+/// Requires the root role under v2 or v3 authentication, whichever is enabled. Waits for a read index first.
 pub(crate) async fn require_root(state: &State, request: &HttpRequest) -> Result<(), HttpResponse> {
     let member = &state.member;
     state.tree_is_ready().await.map_err(key_error)?;
@@ -112,7 +112,7 @@ pub(crate) async fn require_root(state: &State, request: &HttpRequest) -> Result
     Ok(())
 }
 
-/// Returns the user of the password, or without an `Authorization` header that of the certificate.
+/// Authenticates by password or, without an `Authorization` header, by client certificate.
 async fn v2_user(member: &Member, request: &HttpRequest) -> Option<User> {
     let authenticator = member.authenticator();
     if request.header("authorization").is_none() {
