@@ -1,14 +1,13 @@
-//! How long a store takes to come back from its segments, and what its index costs in memory.
+//! Measures the time to restore a store from its segments, and the memory that its index uses.
 //!
-//! `cargo run --release -p kvorum-mvcc --example restore -- KEYS` fills a store with so many pairs
-//! of 64 + 256 bytes in an order that is not that of the keys, writes the segments to a temporary
-//! directory in memory, and restores it beside the old one. A tool to measure with, not a test.
+//! `cargo run --release -p kvorum-mvcc --example restore -- KEYS` writes KEYS pairs of 64 + 256 bytes in
+//! scattered order, builds the segments in memory and restores a second store from them.
 
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,
     clippy::print_stdout,
-    reason = "a tool that measures"
+    reason = "a measurement tool"
 )]
 
 use std::time::Duration;
@@ -22,7 +21,7 @@ use kvorum_storage::segment::{HISTORY_SEGMENT_BYTES, MergeStep, Segment};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Pairs put in one store revision.
+/// Puts per revision.
 const BATCH: usize = 100;
 
 fn main() {
@@ -34,30 +33,30 @@ fn main() {
 
     let start = processor_time();
     fill(&mut store, keys, &mut segments);
-    let took = processor_time() - start;
-    println!("put {keys} keys, with segments: {took:.2?}");
+    let elapsed = processor_time() - start;
+    println!("put {keys} keys, with segments: {elapsed:.2?}");
     let files: u64 = segments.iter().map(Segment::file_bytes).sum();
     let grown = anonymous_bytes() - files as i64;
-    let beside = grown / keys as i64 - 64;
-    println!("with the active run: {grown} bytes, {beside} per key beside its 64 bytes");
+    let overhead = grown / keys as i64 - 64;
+    println!("with the active run: {grown} bytes, {overhead} per key on top of its 64 bytes");
     list(&store);
 
     let image = store.image();
     write(&mut store, &mut segments);
-    // The old store stays, or its memory would be used again and not be seen to grow.
+    // Keep the old store alive. Otherwise its memory would be reused and hide the growth.
     let old = store;
     segments.sort_by_key(Segment::first);
     let before = anonymous_bytes();
     let start = processor_time();
-    let store = Store::restore(&image, segments).expect("what was written opens");
-    let took = processor_time() - start;
+    let store = Store::restore(&image, segments).expect("segments are valid");
+    let elapsed = processor_time() - start;
     let index = anonymous_bytes().saturating_sub(before);
     println!(
-        "restored from {} segments: {took:.2?}",
+        "restored from {} segments: {elapsed:.2?}",
         image.segments.len()
     );
-    let beside = index / keys as i64 - 64;
-    println!("index: {index} bytes, {beside} per key beside its 64 bytes");
+    let overhead = index / keys as i64 - 64;
+    println!("index: {index} bytes, {overhead} per key on top of its 64 bytes");
     list(&store);
     drop(old);
 }
@@ -68,7 +67,7 @@ fn fill(store: &mut Store, keys: u64, segments: &mut Vec<Segment>) {
     while number < keys {
         let mut txn = store.begin();
         for _ in 0..BATCH {
-            // An odd factor: every number once, far from the one before.
+            // Multiplying by an odd constant permutes the numbers.
             let scattered = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
             let key = format!(
                 "/registry/pods/namespace-{:04}/{scattered:034x}",
@@ -95,9 +94,9 @@ fn write(store: &mut Store, segments: &mut Vec<Segment>) {
                 MergeStep::Empty => return store.written(image.id(), None),
             }
         }
-        // Without the room that the buffer grew ahead, so that files count for their length.
+        // Copy to drop spare capacity, so that memory use equals file length.
         let file = Bytes::copy_from_slice(&file);
-        let segment = Segment::open(image.id(), file).expect("just made");
+        let segment = Segment::open(image.id(), file).expect("segment is valid");
         segments.push(segment.clone());
         store.written(image.id(), Some(segment));
     }
@@ -132,16 +131,15 @@ fn list(store: &Store) {
     println!("count: {count:?}");
 }
 
-/// Time on a processor so far: the machine may be busy with other things.
+/// CPU time, unlike wall time, does not depend on other load on the machine.
 fn processor_time() -> Duration {
-    let text = std::fs::read_to_string("/proc/thread-self/schedstat").expect("this is Linux");
+    let text = std::fs::read_to_string("/proc/thread-self/schedstat").expect("requires Linux");
     let nanoseconds = text.split(' ').next().map(str::parse);
     Duration::from_nanos(nanoseconds.expect("a field").expect("a number"))
 }
 
-/// Anonymous memory of the process.
 fn anonymous_bytes() -> i64 {
-    let status = std::fs::read_to_string("/proc/self/status").expect("this is Linux");
+    let status = std::fs::read_to_string("/proc/self/status").expect("requires Linux");
     let line = status
         .lines()
         .find_map(|line| line.strip_prefix("RssAnon:"));

@@ -1,4 +1,4 @@
-//! What the index holds about one change.
+//! The index's metadata for one change.
 
 use kvorum_proto::ids::LeaseId;
 use kvorum_storage::segment::KeyRow;
@@ -9,8 +9,8 @@ use crate::size::RECORD_OVERHEAD_BYTES;
 /// One change of one key, without the key and the value: enough for every reply that shows no values,
 /// and to find the [`crate::Record`].
 ///
-/// The revision alone tells where the record is stored, so nothing here changes when records move.
-/// For a key with a single change the index holds a shorter form and converts it on the way out.
+/// Records are located by revision alone, so moving a record does not affect this. The index stores a more
+/// compact form for keys with a single change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Change {
     main: i64,
@@ -23,7 +23,7 @@ pub struct Change {
 }
 
 impl Change {
-    /// A change from its parts. `create_revision`, `version` and `lease` are 0 for a tombstone.
+    /// `create_revision`, `version` and `lease` are 0 for a tombstone.
     pub(crate) fn new(
         mod_revision: Revision,
         create_revision: i64,
@@ -32,7 +32,7 @@ impl Change {
         stored_bytes: u32,
     ) -> Self {
         let sub = u32::try_from(mod_revision.sub)
-            .expect("the changes of one request are fewer than the keys in memory");
+            .expect("sub revision fits in u32");
         Change {
             main: mod_revision.main,
             create_revision,
@@ -55,7 +55,7 @@ impl Change {
         )
     }
 
-    /// Where in the history the change was made. Its `main` is `mod_revision` on the wire.
+    /// The revision of the change. Its `main` is `mod_revision` on the wire.
     pub fn mod_revision(&self) -> Revision {
         Revision {
             main: self.main,
@@ -63,17 +63,17 @@ impl Change {
         }
     }
 
-    /// Store revision of the first write of this incarnation of the key; 0 for a tombstone.
+    /// The revision at which the key was last created; 0 for a tombstone.
     pub fn create_revision(&self) -> i64 {
         self.create_revision
     }
 
-    /// Writes of this incarnation so far, from 1; 0 for a tombstone.
+    /// Number of puts since the key was last created; 0 for a tombstone.
     pub fn version(&self) -> i64 {
         self.version
     }
 
-    /// The lease the key hangs on; 0 for none.
+    /// The lease that the key is attached to; 0 for none.
     pub fn lease(&self) -> LeaseId {
         self.lease
     }
@@ -88,7 +88,7 @@ impl Change {
         u64::from(self.stored_bytes)
     }
 
-    /// What the change counts for, in bytes.
+    /// Bytes that the change adds to the reported database size.
     pub(crate) fn counted_bytes(&self) -> u64 {
         u64::from(self.stored_bytes) + RECORD_OVERHEAD_BYTES
     }

@@ -1,17 +1,16 @@
-//! Forgetting history.
+//! History compaction.
 //!
-//! A compaction at C takes effect at once: reads below C are refused, and a change at or below C
-//! exists only if it is the newest of its key there and not a tombstone, unless the tombstone lies
-//! exactly at C (`History::keeps`). Everything that looks at changes asks that question, so nothing
-//! visible depends on when they are taken out of the index, and later out of the files.
+//! A compaction at C takes effect immediately. Reads below C fail, and a change at or below C exists only if
+//! it is its key's newest there and is not a tombstone below C (`KeyHistory::survives_compaction`). All
+//! readers apply this rule, so responses do not depend on when changes are physically removed.
 //!
-//! The taking out is a *pass* in bounded steps. It visits what was written since the compaction
-//! before: each of these changes tells, through the index, which older change of its key dies with
-//! it; beside them only the tombstones exactly at the compaction before can die. So what lies still
-//! costs nothing. Before anything is removed, the hash at C is made of everything up to C. That
-//! would read all files; so the hash of a segment is kept from one compaction to the next, and a
-//! first walk over what was written marks the segments in which something is going to die. Passes
-//! run one after the other in the order of their compactions.
+//! Removal is a *pass* of bounded steps over the changes since the previous compaction. Each of them
+//! identifies, through the index, the older change that it supersedes. The only other changes that can die
+//! are tombstones exactly at the previous compaction, so unchanged keys cost nothing.
+//!
+//! Before removing anything, the pass hashes the history up to C. To avoid reading every file, segment hashes
+//! are cached between compactions, and a first scan invalidates those of segments that are about to lose
+//! records. Passes run one at a time, in order.
 //!
 //! Source: etcd v3.7.1, `server/storage/mvcc/key_index.go` (`compact`) and
 //! `server/storage/mvcc/kvstore_compaction.go`.
@@ -23,34 +22,34 @@ use crate::hash::Hasher;
 use crate::store::Store;
 use crate::{Change, CompactError, HashKv, Record, Revision, View};
 
-/// Records that are looked at together where nobody waits for the end of a step.
+/// Records per batch when compacting synchronously.
 const FORGET_STEP: usize = 1024;
 
-/// What a step of removal did.
+/// The result of [`Store::compact_step`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CompactStep {
     /// Records that this step removed.
     pub removed: u64,
-    /// The compaction whose last record this step visited.
+    /// The compaction that this step completed, if any.
     pub finished: Option<CompactFinished>,
     /// Whether there is more to do.
     pub pending: bool,
 }
 
-/// A compaction of which nothing is left to remove.
+/// A compaction whose records have all been removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CompactFinished {
     /// The compacted revision.
     pub revision: i64,
     /// Records removed in all its steps.
     pub removed: u64,
-    /// Hash of the history at the revision, made with the compacted revision before.
+    /// Hash of the history at `revision`, computed with the previous compacted revision.
     pub hash: HashKv,
 }
 
 impl Store {
-    /// Forgets what only reads below `revision` could see, at once for every reader of a later
-    /// view. [`Store::compact_step`] takes it out of the index.
+    /// Discards the history below `revision`. This is visible in the next view; [`Store::compact_step`]
+    /// removes the index entries later.
     ///
     /// # Errors
     ///
@@ -75,7 +74,7 @@ impl Store {
             .hashes
             .begin(Hasher::new(revision, compacted, true));
         self.view.compacted = revision;
-        tracing::debug!(revision, "compaction begins");
+        tracing::debug!(revision, "starting compaction");
         self.passes.push_back(Pass {
             previous: compacted,
             compacted: revision,
@@ -87,11 +86,11 @@ impl Store {
         Ok(())
     }
 
-    /// Visits at most `budget` records (at least one); hashes them or removes what died by them.
+    /// Advances the oldest pending compaction by at most `budget` records (at least one).
     ///
     /// # Errors
     ///
-    /// [`Damage`] when a file is damaged. The process must stop: the compaction cannot go on.
+    /// [`Damage`] if a segment is corrupt. The process must stop.
     pub fn compact_step(&mut self, budget: usize) -> Result<CompactStep, Damage> {
         let Some(mut pass) = self.passes.pop_front() else {
             return Ok(CompactStep::default());
@@ -123,7 +122,7 @@ impl Store {
         })
     }
 
-    /// Compacts without a hash and in one go: what a database file held beside what exists.
+    /// Compacts synchronously, to drop compacted records that an imported database still contained.
     pub(crate) fn forget_through(&mut self, revision: i64) -> Result<(), Damage> {
         self.free_bytes(revision)?;
         self.view.compacted = revision;
@@ -140,13 +139,13 @@ impl Store {
         }
     }
 
-    /// Gives back the bytes that are no longer in use.
+    /// Resets the reported database size to the size in use.
     pub fn defragment(&mut self) {
         self.view.sizes.defragment();
     }
 
-    /// Looks at the next changes since the compaction before; behind the last of them the hash
-    /// begins. Returns how many it visited.
+    /// Invalidates the cached hashes of segments that will lose records. Returns the number of records
+    /// visited.
     fn mark_step(&mut self, pass: &mut Pass, budget: usize) -> Result<usize, Damage> {
         let Stage::Mark { next } = &mut pass.stage else {
             return Ok(0);
@@ -163,8 +162,8 @@ impl Store {
                 ..at
             };
             let history = self.view.index.history(record.key());
-            let dies = history.and_then(|history| history.floor(before));
-            let run = dies.and_then(|dies| self.view.log.segment_of(dies.mod_revision()));
+            let superseded = history.and_then(|history| history.floor(before));
+            let run = superseded.and_then(|superseded| self.view.log.segment_of(superseded.mod_revision()));
             run.into_iter()
                 .for_each(|id| self.segments.forget_section(id));
         }
@@ -181,8 +180,8 @@ impl Store {
         Ok(visited.len())
     }
 
-    /// Takes records of one run into the hash of a pass, or a whole segment whose hash is kept; after
-    /// the last of all, the removal begins. Returns how many it visited, a kept hash counted as one.
+    /// Hashes records of one run, or a whole segment if its hash is cached. Returns the number of records
+    /// visited; a cached hash counts as one.
     fn hash_step(&mut self, pass: &mut Pass, budget: usize) -> Result<usize, Damage> {
         let Stage::Hash {
             hasher,
@@ -192,7 +191,7 @@ impl Store {
         else {
             return Ok(0);
         };
-        // Only what lies below the compaction before can be the same the next time.
+        // Only segments below the previous compaction can have the same hash next time.
         let old = Revision::end_of(hasher.compacted());
         let run = self.view.log.segment_from(*next);
         let run = run.filter(|segment| Revision::from(segment.last()) <= old);
@@ -200,11 +199,11 @@ impl Store {
         else {
             return self.hash_the_rest(pass, budget);
         };
-        let behind = resume_behind(last);
+        let past_end = resume_behind(last);
         if *next <= first {
             if let Some(section) = self.segments.section(id) {
                 hasher.take_section(section);
-                *next = behind;
+                *next = past_end;
                 return Ok(1);
             }
             hasher.begin_section();
@@ -222,9 +221,9 @@ impl Store {
         }
         *next = match records.last() {
             Some(record) if record.mod_revision() < last => resume_behind(record.mod_revision()),
-            _ => behind,
+            _ => past_end,
         };
-        if *next == behind
+        if *next == past_end
             && let Some(section) = hasher.end_section()
             && *section_of == Some(id)
         {
@@ -234,7 +233,7 @@ impl Store {
         Ok(records.len())
     }
 
-    /// Takes records that lie in no old segment into the hash of a pass.
+    /// Hashes the records after the last cacheable segment.
     fn hash_the_rest(&mut self, pass: &mut Pass, budget: usize) -> Result<usize, Damage> {
         let Stage::Hash { hasher, next, .. } = &mut pass.stage else {
             return Ok(0);
@@ -257,8 +256,8 @@ impl Store {
         Ok(visited.len())
     }
 
-    /// Removes what dies by the next records of a pass; `done` becomes its hash when it is through.
-    /// Returns how many it visited.
+    /// Removes the changes that the next records supersede, and sets `done` at the end of the pass. Returns
+    /// the number of records visited.
     fn remove_step(
         &mut self,
         pass: &mut Pass,
@@ -279,27 +278,27 @@ impl Store {
         Ok(visited.len())
     }
 
-    /// Forgets the changes that die by a record when `compacted` follows `previous`: those before
-    /// it, and itself when it is a tombstone that no read can meet.
+    /// Removes the key's changes before `record`, and `record` itself if it is a tombstone below `compacted`.
+    /// Returns their number.
     fn remove_by(&mut self, record: &Record, previous: i64, compacted: i64) -> u64 {
         let at = record.mod_revision();
         if at.main == previous && !record.is_tombstone() {
             return 0;
         }
-        let itself = record.is_tombstone() && at.main < compacted;
+        let inclusive = record.is_tombstone() && at.main < compacted;
         let mut dead: Vec<Change> = Vec::new();
         self.view
             .index
-            .forget(record.key(), at, itself, |change| dead.push(*change));
+            .forget(record.key(), at, inclusive, |change| dead.push(*change));
         dead.iter().for_each(|change| self.note_dead(change));
         dead.len() as u64
     }
 
-    /// Lowers the bytes in use by what a compaction at `revision` makes superfluous.
+    /// Subtracts the bytes that a compaction at `revision` frees from the size in use.
     ///
-    /// A put dies when the compaction reaches the change after it, a tombstone when it passes the
-    /// tombstone itself; the log sums both by the revision that brings them about. Tombstones
-    /// exactly at `revision` live on until the next compaction.
+    /// A put is freed when the compaction reaches the key's next change, a tombstone when the compaction
+    /// passes it. The log sums both by revision. Tombstones exactly at `revision` survive until the next
+    /// compaction.
     fn free_bytes(&mut self, revision: i64) -> Result<(), Damage> {
         let view = &mut self.view;
         let passed = view.log.frees_bytes(view.compacted + 1..=revision)?;
@@ -311,7 +310,7 @@ impl Store {
     }
 }
 
-/// At most `budget` records from a place up to a store revision.
+/// Reads at most `budget` records from `next` up to and including revision `through`.
 fn visited(
     view: &View,
     next: Revision,
@@ -330,14 +329,12 @@ fn visited(
         .collect()
 }
 
-/// Where to go on after a step; `None` when it was not full, so that nothing is behind it. A full
-/// step may have nothing behind it either; the next one finds out.
+/// Returns where the next batch starts, or `None` if this one was short and therefore the last.
 fn resume_after(visited: &[Record], budget: usize) -> Option<Revision> {
     let last = visited.last().filter(|_| visited.len() == budget)?;
     Some(resume_behind(last.mod_revision()))
 }
 
-/// The place behind a record.
 fn resume_behind(at: Revision) -> Revision {
     Revision {
         sub: at.sub + 1,
@@ -345,7 +342,7 @@ fn resume_behind(at: Revision) -> Revision {
     }
 }
 
-/// Bytes of the tombstones that a compaction at exactly their revision keeps.
+/// Bytes of the tombstones exactly at `revision`, which survive a compaction there.
 fn lingering_tombstone_bytes(view: &View, revision: i64) -> Result<u64, Damage> {
     let mut bytes = 0;
     for record in view.log.from(Revision::start_of(revision)) {

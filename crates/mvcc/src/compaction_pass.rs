@@ -1,13 +1,13 @@
-//! How far the removal of compacted history has come.
+//! Progress of a pending compaction.
 //!
-//! The store queues one [`Pass`] per compaction; the module `compaction` takes its steps.
+//! The store queues one [`Pass`] per compaction, and the `compaction` module runs it.
 
 use kvorum_storage::segment::SegmentId;
 
 use crate::hash::Hasher;
 use crate::{HashKv, Revision};
 
-/// The work that is left of one compaction.
+/// The remaining work of one compaction.
 #[derive(Debug)]
 pub(crate) struct Pass {
     /// The compacted revision before this compaction; -1 for none.
@@ -19,25 +19,23 @@ pub(crate) struct Pass {
     pub(crate) removed: u64,
 }
 
-/// The stages of a pass, in their order.
+/// The stages of a pass, in order. Each resumes at `next`.
 #[derive(Debug)]
 pub(crate) enum Stage {
-    /// Finds the segments whose records this compaction removes, and drops their kept hashes. Done for
-    /// changes below `next`.
+    /// Invalidates the cached hashes of segments that will lose records.
     Mark { next: Revision },
-    /// Hashes the history up to the compacted revision. Done for records below `next`. `section_of` is
-    /// the segment whose own hash is being made; the copier may have replaced it since.
+    /// Hashes the history up to the compacted revision. `current_segment` is the segment whose hash will be
+    /// cached; a segment merge may have replaced it since.
     Hash {
         hasher: Hasher,
         next: Revision,
         section_of: Option<SegmentId>,
     },
-    /// Removes dead changes from the index. Done for those that changes below `next` replaced.
+    /// Removes superseded changes from the index.
     Remove { hash: HashKv, next: Revision },
 }
 
 impl Pass {
-    /// Whether it is still looking for the segments in which something dies.
     pub(crate) fn is_marking(&self) -> bool {
         matches!(self.stage, Stage::Mark { .. })
     }

@@ -1,15 +1,15 @@
-//! Numbers for metrics.
+//! Counters for metrics.
 
-/// What a store has done since it was made. All only grow.
+/// Operations since the store was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Puts, those inside transactions too.
+    /// Puts, including those in transactions.
     pub puts: u64,
     /// Key and value bytes of all puts.
     pub put_bytes: u64,
-    /// Delete requests, those inside transactions and those that deleted nothing too.
+    /// Delete requests, including those in transactions and those that matched no key.
     pub deletes: u64,
-    /// Ranges inside write transactions. Ranges on a view are counted by whoever runs them.
+    /// Ranges in write transactions. Callers count ranges on a view themselves.
     pub ranges: u64,
     /// Write transactions with more than one put, delete or range.
     pub txns: u64,

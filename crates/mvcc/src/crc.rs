@@ -1,28 +1,25 @@
-//! The checksum of two parts from the checksums of each.
+//! Combines the CRCs of two byte strings into the CRC of their concatenation.
 //!
-//! A CRC is a remainder: the bits of a message are the coefficients of a polynomial over the field
-//! of two elements, and the CRC is what is left after division by a fixed one. To put n bytes behind
-//! a message multiplies it by x to the power of 8n, and so its remainder; the remainder of those
-//! bytes is then added. That the CRC begins and ends with inverted bits falls out of the sum.
+//! A CRC is the remainder of a polynomial division over GF(2). Appending n bytes multiplies the remainder by
+//! x^(8n) and adds the remainder of those bytes. The initial and final bit inversions cancel out.
 //!
-//! Numbers hold coefficients as CRC-32C does: the highest bit is that of x to the power of 0.
+//! Polynomials use CRC-32C's reflected bit order: the highest bit is the coefficient of x^0.
 
-/// The divisor of CRC-32C, without its highest power.
+/// The CRC-32C polynomial without its x^32 term.
 const DIVISOR: u32 = 0x82f6_3b78;
 
 /// The polynomial 1.
 const ONE: u32 = 1 << 31;
 
-/// The polynomial that one byte behind a message multiplies it by: x to the power of 8.
+/// x^8, the factor for appending one byte.
 const BYTE: u32 = ONE >> 8;
 
-/// The CRC-32C of a message of which the front has the CRC `front`, and the `back_bytes` bytes
-/// behind it have the CRC `back`.
+/// Returns the CRC-32C of a concatenation, given the CRCs of both parts and the length of the second.
 pub(crate) fn join(front: u32, back: u32, back_bytes: u64) -> u32 {
     product(front, power(back_bytes)) ^ back
 }
 
-/// [`BYTE`] to a power.
+/// Returns x^(8 * `exponent`).
 fn power(mut exponent: u64) -> u32 {
     let (mut result, mut square) = (ONE, BYTE);
     while exponent > 0 {
@@ -35,17 +32,17 @@ fn power(mut exponent: u64) -> u32 {
     result
 }
 
-/// The remainder of the product of two polynomials.
+/// Multiplies modulo the CRC polynomial.
 fn product(a: u32, mut b: u32) -> u32 {
     let mut sum = 0;
     for power in 0..u32::BITS {
         if a & (ONE >> power) != 0 {
             sum ^= b;
         }
-        // Times x; what leaves the number at its lowest bit is the highest power.
-        let leaves = b & 1 == 1;
+        // Multiply by x. The lowest bit holds the highest power.
+        let carry = b & 1 == 1;
         b >>= 1;
-        if leaves {
+        if carry {
             b ^= DIVISOR;
         }
     }

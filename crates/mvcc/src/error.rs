@@ -1,12 +1,12 @@
-//! Why a read or a compaction is refused.
+//! Read and compaction errors.
 
 use kvorum_storage::segment::Damage;
 use thiserror::Error;
 
-/// Why a read has no answer. The texts of what clients see are etcd's.
+/// A failed read. Client-visible texts match etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum ReadError {
-    /// The history at `asked` is no longer kept.
+    /// The requested revision has been compacted.
     #[error("mvcc: required revision has been compacted")]
     Compacted {
         /// The revision of the request.
@@ -14,7 +14,7 @@ pub enum ReadError {
         /// The lowest revision that can be read.
         compacted: i64,
     },
-    /// The store has not reached `asked`.
+    /// The store has not reached the requested revision.
     #[error("mvcc: required revision is a future revision")]
     Future {
         /// The revision of the request.
@@ -22,15 +22,15 @@ pub enum ReadError {
         /// The newest revision.
         current: i64,
     },
-    /// What the disk gave is not what was written. Never an answer: the process must stop.
+    /// A segment is corrupt. The process must stop instead of responding.
     #[error(transparent)]
     Damaged(#[from] Damage),
 }
 
-/// A revision the store cannot be compacted at. The texts are etcd's.
+/// A failed compaction. The texts match etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum CompactError {
-    /// The store is already compacted at `asked` or above.
+    /// The store is already compacted at or above the requested revision.
     #[error("mvcc: required revision has been compacted")]
     Compacted {
         /// The revision of the request.
@@ -38,7 +38,7 @@ pub enum CompactError {
         /// The revision of the last compaction.
         compacted: i64,
     },
-    /// The store has not reached `asked`.
+    /// The store has not reached the requested revision.
     #[error("mvcc: required revision is a future revision")]
     Future {
         /// The revision of the request.
@@ -46,7 +46,7 @@ pub enum CompactError {
         /// The newest revision.
         current: i64,
     },
-    /// What the disk gave is not what was written. The process must stop.
+    /// A segment is corrupt. The process must stop.
     #[error(transparent)]
     Damaged(#[from] Damage),
 }

@@ -1,4 +1,4 @@
-//! What a write tells the watchers.
+//! Watch events produced by writes.
 
 use crate::{Few, Record};
 
@@ -15,7 +15,7 @@ impl Event {
         self.record.is_tombstone()
     }
 
-    /// Whether the key did not exist just before: the first put of an incarnation.
+    /// Whether this put created the key.
     pub fn is_create(&self) -> bool {
         !self.is_delete() && self.record.create_revision() == self.record.mod_revision().main
     }

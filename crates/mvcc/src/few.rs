@@ -1,24 +1,23 @@
-//! A list that has one item nearly always.
+//! A list that stores a single item inline.
 //!
-//! A put makes one event, a get one pair, a transaction one answer; a list in memory of its own would be an allocation
-//! for each of them.
+//! Most requests produce exactly one event, pair or response, so this saves an allocation each.
 
 use std::fmt;
 use std::ops::Deref;
 
-/// Some items in order. One alone lies in the list itself.
+/// A list that allocates only for two or more items.
 #[derive(Clone)]
 pub struct Few<T>(Held<T>);
 
 #[derive(Clone)]
 enum Held<T> {
     One(T),
-    /// None, or more than one, or one that is left over.
+    /// Any number of items, including none.
     Many(Vec<T>),
 }
 
 impl<T> Few<T> {
-    /// Adds an item behind all others.
+    /// Appends an item.
     pub fn push(&mut self, item: T) {
         match &mut self.0 {
             Held::Many(items) if items.capacity() == 0 => self.0 = Held::One(item),
@@ -31,7 +30,7 @@ impl<T> Few<T> {
         }
     }
 
-    /// The items as a list of their own.
+    /// Converts the list into a `Vec`.
     pub fn into_vec(self) -> Vec<T> {
         match self.0 {
             Held::One(item) => vec![item],

@@ -1,24 +1,20 @@
-//! HashKV: one number for the history of a store, to compare members.
+//! HashKV: a checksum of the store's history, for comparing members.
 //!
-//! The hash at revision R of a store compacted at C is the CRC-32C of the text `key` followed by
+//! The hash at revision R of a store compacted at C is the CRC-32C of the text `key`, followed by the
 //! revision key and stored pair of these records, in order:
-//! - above C and not above R: all, tombstones too;
-//! - not above C: those that a read at R sees. If a read at R sees no key at all, the others that
-//!   compaction C kept count too;
-//! - but no tombstone exactly at C: it is kept for watchers, and older releases did not keep it.
+//! - in (C, R]: all, including tombstones;
+//! - at or below C: those visible at R or, if no key is visible at R, all that survived compaction C;
+//! - but no tombstone exactly at C, which is kept only for watchers and which older releases dropped.
 //!
-//! Every compaction also yields the hash at its revision with the compacted revision from *before*
-//! it. The last ten are kept, so that members which compacted at different moments can still be
-//! compared at a compaction revision. While a pass makes its hash, and before it removes anything,
-//! a view holds how far it has come, and takes the rest from its own records when asked: the answer
-//! is the same before, during and after the pass, and nothing is pinned for it.
+//! Each compaction also computes the hash at its revision, using the *previous* compacted revision. The last
+//! ten are kept, so members that compacted at different times can still be compared. While a pass is hashing,
+//! views carry its partial state and finish the hash on demand. The result is the same before, during and
+//! after the pass, and no history is pinned.
 //!
-//! Most of what lies in files is the same from one compaction to the next. A segment that lies below
-//! the compaction before is hashed apart, as a [`Section`], which is kept; as long as nothing in the
-//! segment dies, the next compaction joins it to its hash and does not read the file.
+//! Segments below the previous compaction are hashed separately, each as a [`Section`]. Later compactions
+//! reuse that hash without reading the file, until a record in the segment dies.
 //!
-//! Source: etcd v3.7.1, `server/storage/mvcc/hash.go`; the definition with its test vectors was
-//! checked against running releases.
+//! Source: etcd v3.7.1, `server/storage/mvcc/hash.go`; test vectors checked against running releases.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -30,10 +26,10 @@ use crate::index::{History, KeyIndex};
 use crate::record_log::RecordLog;
 use crate::{Record, Revision};
 
-/// Name of the bucket of etcd's database that holds the records; it opens the hash.
+/// The name of etcd's key bucket, which is hashed first.
 const BUCKET: &[u8] = b"key";
 
-/// How many hashes of compactions are kept.
+/// Number of compaction hashes to keep.
 pub const HASHES_KEPT_MAX: usize = 10;
 
 /// A hash of the history.
@@ -41,24 +37,24 @@ pub const HASHES_KEPT_MAX: usize = 10;
 pub struct HashKv {
     /// CRC-32C.
     pub hash: u32,
-    /// The revision that the hash reaches up to.
+    /// The last revision covered.
     pub revision: i64,
-    /// The compacted revision that the hash was made with; -1 when never compacted.
+    /// The compacted revision used for the hash; -1 if never compacted.
     pub compact_revision: i64,
 }
 
-/// Takes the records of a store in order and hashes those that count.
+/// Computes HashKV from records in revision order.
 #[derive(Clone, Debug)]
 pub(crate) struct Hasher {
     revision: i64,
     compacted: i64,
-    /// The hash made by compaction `revision` takes tombstones exactly there as seen.
+    /// A compaction's own hash treats tombstones exactly at `revision` as visible.
     at_compaction: bool,
-    /// The hash when some key is seen at `revision`, without the section.
+    /// The result if any key is visible at `revision`. Excludes `segment_hash`.
     seen_only: u32,
-    /// What follows it and is hashed apart.
+    /// The hash of the current segment, computed separately.
     section: Option<Section>,
-    /// The hash when no key is; dropped at the first that is.
+    /// The result if no key is visible. Dropped at the first visible key.
     if_none_seen: Option<u32>,
 }
 
@@ -75,12 +71,12 @@ impl Hasher {
         }
     }
 
-    /// Takes the next record, at or below the revision of the hash. The index is asked for its
-    /// history only when it matters; it has none when a compaction removed the key.
+    /// Hashes the next record if it counts. It must be at or below the hash's revision. A key that compaction
+    /// has removed is missing from the index.
     pub(crate) fn offer(&mut self, record: &Record, index: &KeyIndex) {
         let main = record.mod_revision().main;
         let old = main <= self.compacted;
-        let mut seen = false;
+        let mut visible = false;
         if old || self.if_none_seen.is_some() {
             let Some(history) = index.history(record.key()) else {
                 return;
@@ -88,15 +84,15 @@ impl Hasher {
             if !history.keeps(record.mod_revision(), record.is_tombstone(), self.compacted) {
                 return;
             }
-            seen = self.sees(record, history);
-            if seen {
+            visible = self.sees(record, history);
+            if visible {
                 self.if_none_seen = None;
             }
         }
         if main == self.compacted && record.is_tombstone() {
             return;
         }
-        if !old || seen {
+        if !old || visible {
             match &mut self.section {
                 Some(section) => section.append(record),
                 None => self.seen_only = append(self.seen_only, record).0,
@@ -107,21 +103,21 @@ impl Hasher {
         }
     }
 
-    /// Hashes what comes apart, so that it can be kept.
+    /// Hashes the following records separately, so that their hash can be cached.
     pub(crate) fn begin_section(&mut self) {
         self.end_section();
         self.section = Some(Section::default());
     }
 
-    /// Joins what was hashed apart, if there is any, and returns it.
+    /// Folds the current segment's hash into the total and returns it.
     pub(crate) fn end_section(&mut self) -> Option<Section> {
         let section = self.section.take()?;
         self.seen_only = section.join(self.seen_only);
         Some(section)
     }
 
-    /// Takes a section that was hashed for a compaction before. Everything of it existed then and
-    /// is seen now, and nothing else of its records exists.
+    /// Adds a hash cached by an earlier compaction. It must cover exactly the segment's surviving records,
+    /// all of them still visible.
     pub(crate) fn take_section(&mut self, section: Section) {
         self.end_section();
         self.seen_only = section.join(self.seen_only);
@@ -130,7 +126,6 @@ impl Hasher {
         }
     }
 
-    /// The compacted revision that the hash is made with.
     pub(crate) fn compacted(&self) -> i64 {
         self.compacted
     }
@@ -153,7 +148,7 @@ impl Hasher {
     }
 }
 
-/// Hashes a history from a place on, below which the hasher has taken everything.
+/// Finishes a hash that already covers all records below `next`.
 pub(crate) fn hash_rest(
     mut hasher: Hasher,
     next: Revision,
@@ -171,22 +166,20 @@ pub(crate) fn hash_rest(
     Ok(hasher.finish())
 }
 
-/// The part of a hash that some records make, whatever comes before and after them.
+/// A segment's contribution to HashKV, independent of the records around it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Section {
-    /// CRC-32C of their bytes.
+    /// CRC-32C.
     hash: u32,
-    /// How many bytes these are.
+    /// Number of bytes hashed.
     bytes: u64,
 }
 
 impl Section {
-    /// Of so many bytes with this CRC-32C.
     pub(crate) fn of(hash: u32, bytes: u64) -> Self {
         Section { hash, bytes }
     }
 
-    /// CRC-32C of the bytes, and their number.
     pub(crate) fn parts(&self) -> (u32, u64) {
         (self.hash, self.bytes)
     }
@@ -197,12 +190,11 @@ impl Section {
         self.bytes += bytes as u64;
     }
 
-    /// The hash of what `before` is the hash of, and these records behind it.
+    /// Extends the CRC `before` with this segment's bytes.
     fn join(&self, before: u32) -> u32 {
         crc::join(before, self.hash, self.bytes)
     }
 
-    /// These records and those that follow them as one.
     pub(crate) fn followed_by(&self, next: &Section) -> Section {
         Section {
             hash: next.join(self.hash),
@@ -211,7 +203,7 @@ impl Section {
     }
 }
 
-/// Adds the revision key of etcd's database and the stored pair; also returns their length.
+/// Hashes etcd's revision key and the stored pair. Returns the new CRC and the number of bytes hashed.
 fn append(hash: u32, record: &Record) -> (u32, usize) {
     let Revision { main, sub } = record.mod_revision();
     let mut key = [0; 18];
@@ -235,7 +227,7 @@ pub(crate) struct KeptHashes(Arc<VecDeque<KeptHash>>);
 #[derive(Clone, Debug)]
 enum KeptHash {
     Known(HashKv),
-    /// The pass of the compaction has taken everything below `next`.
+    /// The pass has hashed all records below `next`.
     Pending {
         hasher: Hasher,
         next: Revision,
@@ -252,7 +244,6 @@ impl KeptHash {
 }
 
 impl KeptHashes {
-    /// Notes a compaction whose pass has not begun.
     pub(crate) fn begin(&mut self, hasher: Hasher) {
         let hashes = Arc::make_mut(&mut self.0);
         hashes.push_back(KeptHash::Pending {
@@ -264,7 +255,6 @@ impl KeptHashes {
         }
     }
 
-    /// Notes how far the pass has come.
     pub(crate) fn advance(&mut self, hasher: &Hasher, next: Revision) {
         self.replace(KeptHash::Pending {
             hasher: hasher.clone(),
@@ -272,28 +262,27 @@ impl KeptHashes {
         });
     }
 
-    /// Notes the hash of a finished pass.
     pub(crate) fn finish(&mut self, hash: HashKv) {
         self.replace(KeptHash::Known(hash));
     }
 
-    fn replace(&mut self, by: KeptHash) {
+    fn replace(&mut self, updated: KeptHash) {
         let hashes = Arc::make_mut(&mut self.0);
-        // With many compactions waiting, this one may have left the list already.
+        // The entry may have been evicted if many compactions are queued.
         if let Some(kept) = hashes
             .iter_mut()
-            .find(|kept| kept.revision() == by.revision())
+            .find(|kept| kept.revision() == updated.revision())
         {
-            *kept = by;
+            *kept = updated;
         }
     }
 
-    /// The hash of the compaction at exactly this revision. `index` and `log` are those of the view
-    /// that holds the list.
+    /// Returns the hash of the compaction at exactly `revision`. `index` and `log` must come from the same
+    /// view as this list.
     ///
     /// # Errors
     ///
-    /// [`Damage`] when a file that had to be read is damaged.
+    /// [`Damage`] if a segment is corrupt.
     pub(crate) fn at(
         &self,
         revision: i64,
@@ -308,7 +297,6 @@ impl KeptHashes {
         .transpose()
     }
 
-    /// The hashes as they are written down: without those that are still being made.
     pub(crate) fn known(&self) -> Vec<HashKv> {
         let known = self.0.iter().filter_map(|kept| match kept {
             KeptHash::Known(hash) => Some(*hash),
@@ -317,7 +305,6 @@ impl KeptHashes {
         known.collect()
     }
 
-    /// The hashes as they were written down.
     pub(crate) fn of_known(hashes: &[HashKv]) -> Self {
         let kept = hashes.iter().map(|hash| KeptHash::Known(*hash));
         KeptHashes(Arc::new(kept.collect()))

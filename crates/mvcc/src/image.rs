@@ -1,13 +1,10 @@
-//! The store as a checkpoint writes it down, and a store from that.
+//! Saves the store's metadata for a checkpoint, and restores a store from it.
 //!
-//! An image names the segments of the history and says what does not follow from them. It is taken
-//! between two requests, and is of use once its segments are written. A compaction that is still
-//! under way counts as done: the store that comes of the image never knew what was to be removed. Only
-//! the hash that such a compaction has not finished is missing there, as all of them are in etcd after a
-//! start.
+//! An image lists the segments and holds the state that cannot be derived from them. It is taken between
+//! requests and is valid once its segments are written. A compaction in progress counts as finished. Only its
+//! unfinished hash is lost; etcd loses all compaction hashes on restart.
 //!
-//! To restore a store, no record is read: the index is built from the key tables of the segments,
-//! which are merged in key order, and straight into full leaves.
+//! Restoring reads no records. It merges the segments' key tables and bulk-loads the index.
 
 use kvorum_storage::segment::{Damage, KeyRow, MergedKeys, Segment, SegmentId};
 use thiserror::Error;
@@ -22,34 +19,33 @@ use crate::size::STORE_BASE_BYTES;
 use crate::store::Store;
 use crate::{Change, HashKv, Sizes, View};
 
-/// What a checkpoint writes down of a store, beside its segments.
+/// The store's metadata in a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreImage {
-    /// The store revision of the newest change; 1 while there is none.
+    /// The revision of the newest change; 1 if there is none.
     pub current_revision: i64,
     /// The revision of the last compaction; -1 for none.
     pub compact_revision: i64,
-    /// Logical size, the total included.
+    /// Logical database size.
     pub sizes: Sizes,
     /// The hashes of the last compactions, revisions ascending.
     pub hashes: Vec<HashKv>,
-    /// The segments that hold the history, in its order.
+    /// The segments, in revision order.
     pub segments: Vec<SegmentId>,
-    /// What the last compactions hashed of segments in which nothing has died since: the next one need
-    /// not read these.
+    /// Cached hashes, which save the next compaction from reading these segments.
     pub sections: Vec<KeptSection>,
-    /// The number that the next segment gets.
+    /// The next unused segment ID.
     pub next_segment: SegmentId,
 }
 
-/// What a segment adds to the hash of a compaction.
+/// A segment's contribution to a compaction hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeptSection {
     /// The segment.
     pub segment: SegmentId,
-    /// CRC-32C of what is hashed of it.
+    /// CRC-32C of the hashed bytes.
     pub hash: u32,
-    /// How many bytes that is.
+    /// Number of bytes hashed.
     pub bytes: u64,
 }
 
@@ -64,42 +60,42 @@ impl KeptSection {
     }
 }
 
-/// Why an image and segments do not make a store.
+/// Reasons a store cannot be restored from an image and its segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum RestoreError {
     /// A segment is damaged.
     #[error(transparent)]
     Damaged(#[from] Damage),
-    /// The segments are not those that the image names.
-    #[error("segment {found} stands where the checkpoint lists {listed}")]
+    /// The segments differ from those listed in the image.
+    #[error("found segment {found}, but the checkpoint lists segment {listed}")]
     OtherSegments {
-        /// The number of the first segment that is not listed there; 0 for a missing one.
+        /// The first unexpected segment; 0 if one is missing.
         found: SegmentId,
-        /// What the image lists there; 0 for nothing.
+        /// The segment listed at that position; 0 for none.
         listed: SegmentId,
     },
     /// The segments overlap, or go beyond the revision of the image.
-    #[error("segment {segment} does not follow in the history")]
+    #[error("segment {segment} overlaps the previous segment or is newer than the checkpoint")]
     OutOfOrder {
-        /// The first segment that does not fit.
+        /// The first such segment.
         segment: SegmentId,
     },
-    /// What the segments hold is not what the image counted.
-    #[error("segments hold {held} bytes in use, the checkpoint counted {counted}")]
+    /// The size of the live data differs from the size in the image.
+    #[error("segments contain {held} bytes of live data, but the checkpoint records {counted}")]
     OtherSize {
-        /// Bytes in use by the segments.
+        /// Bytes in use according to the segments.
         held: u64,
-        /// Bytes in use by the image.
+        /// Bytes in use according to the image.
         counted: u64,
     },
 }
 
 impl Store {
-    /// Seals the active run and writes down the store as it is now. The image is of use when
-    /// [`Store::are_written`] says so of its segments. Not inside a transaction.
+    /// Seals the active run and captures the store's metadata. The image is valid once [`Store::are_written`]
+    /// is true for its segments. Must not be called in a transaction.
     pub fn image(&mut self) -> StoreImage {
         self.seal();
-        // Before a compaction has looked at everything new, nobody knows in which segments something died.
+        // Cached hashes may be stale until every pass has finished invalidating them.
         let sections = if self.passes.iter().any(Pass::is_marking) {
             Vec::new()
         } else {
@@ -116,11 +112,11 @@ impl Store {
         }
     }
 
-    /// The store of which an image was taken, over the segments that it names, in their order.
+    /// Restores a store from an image and the segments that it lists, in order.
     ///
     /// # Errors
     ///
-    /// [`RestoreError`] when they do not fit together, or one is damaged.
+    /// [`RestoreError`] if they do not match or a segment is corrupt.
     pub fn restore(image: &StoreImage, segments: Vec<Segment>) -> Result<Self, RestoreError> {
         check_listed(image, &segments)?;
         check_order(image, &segments)?;
@@ -161,9 +157,8 @@ impl Store {
 }
 
 impl View {
-    /// The history as segments to be made, numbered from `first`, and the image with which [`Store::restore`] makes a
-    /// store of them. Nothing is written or sealed here: what is in memory only becomes a segment too, and one that is
-    /// written is read once and handed out as it is.
+    /// Exports the view as segments numbered from `first`, plus an image for [`Store::restore`]. Writes and
+    /// seals nothing: in-memory runs are encoded, and existing segments are verified and copied.
     pub fn export(&self, first: SegmentId) -> (StoreImage, Vec<SegmentImage>) {
         let images = SegmentImage::of_history(first, &self.log);
         let image = StoreImage {
@@ -172,7 +167,7 @@ impl View {
             sizes: self.sizes,
             hashes: self.hashes.known(),
             segments: images.iter().map(SegmentImage::id).collect(),
-            // These belong to the store, and to its compactions.
+            // Views do not have the store's cached hashes.
             sections: Vec::new(),
             next_segment: SegmentId(first.0 + images.len() as u64),
         };
@@ -210,15 +205,14 @@ fn check_order(image: &StoreImage, segments: &[Segment]) -> Result<(), RestoreEr
     Ok(())
 }
 
-/// The key tables of all segments as keys with their histories, without what is compacted.
+/// Rebuilds key histories from the segments' key tables, skipping compacted changes.
 struct Rows {
     compacted: i64,
     merged: MergedKeys,
-    /// The row that comes next.
     row: Option<KeyRow>,
     /// The key that was read last.
     key: Vec<u8>,
-    /// The changes of `key`, each with the number of its segment.
+    /// The changes of `key`, each with the index of its segment.
     changes: Vec<(Change, usize)>,
     /// For each segment.
     live: Vec<Live>,
@@ -241,7 +235,7 @@ impl Rows {
         })
     }
 
-    /// Goes to the next key of which something is left, and returns that.
+    /// Advances to the next key with surviving changes and returns its history.
     fn next_key(&mut self) -> Result<Option<History>, Damage> {
         while self.row.is_some() {
             self.take_key()?;
@@ -252,7 +246,7 @@ impl Rows {
         Ok(None)
     }
 
-    /// Reads all changes of the next key and keeps those that exist.
+    /// Reads the next key's surviving changes into `changes`.
     fn take_key(&mut self) -> Result<(), Damage> {
         self.key.clear();
         self.key.extend_from_slice(self.merged.key());
@@ -261,7 +255,7 @@ impl Rows {
             let change = Change::of_row(&row);
             let main = change.mod_revision().main;
             if main <= self.compacted {
-                // Of what the compaction reached only the newest is left, see `History::keeps`.
+                // Only the newest compacted change survives; see `KeyHistory::survives_compaction`.
                 self.changes.clear();
             }
             if main >= self.compacted || !change.is_tombstone() {
@@ -272,7 +266,7 @@ impl Rows {
         Ok(())
     }
 
-    /// Counts the changes of the key and makes its history; `None` when it has none.
+    /// Builds the current key's history, if any, and adds its changes to the size totals.
     fn history(&mut self) -> Option<History> {
         let mut history: Option<History> = None;
         for (change, source) in &self.changes {

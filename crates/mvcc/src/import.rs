@@ -1,4 +1,4 @@
-//! A store from the records of a database file of etcd.
+//! Imports the records of an etcd database file.
 
 use bytes::Bytes;
 use kvorum_proto::ids::LeaseId;
@@ -11,39 +11,40 @@ use crate::record_arena::RecordArena;
 use crate::store::Store;
 use crate::{Record, Revision};
 
-/// Why a record of a database file cannot be taken.
+/// Reasons a record cannot be imported.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ImportError {
-    /// The records are not in the order of their revisions.
-    #[error("record {found} comes after {last}")]
+    /// The records are not in revision order.
+    #[error("records are out of order: revision {found} comes after {last}")]
     OutOfOrder {
-        /// The record.
+        /// The record's revision.
         found: Revision,
-        /// The one before.
+        /// The previous record's revision.
         last: Revision,
     },
-    /// The value is not a pair, or not the pair of its key in the file.
+    /// The value is not a valid `KeyValue` for its revision.
     #[error("record {at} is malformed: {reason}")]
     Malformed {
-        /// The record.
+        /// The record's revision.
         at: Revision,
         /// What is wrong with it.
         reason: &'static str,
     },
-    /// What was imported and written before is damaged.
+    /// A segment written earlier in the import is corrupt.
     #[error(transparent)]
     Damaged(#[from] Damage),
 }
 
 impl Store {
-    /// Takes the next record of a database file: its revision key, and the stored pair. A put
-    /// without a byte raises the revision and does nothing else (`snapshot restore --bump-revision`
-    /// writes one); it counts in the hash. Seals as it goes, so jobs come up in between; call it while the store is not backlogged, and
+    /// Imports the next record. An empty put, as written by `snapshot restore --bump-revision`, only bumps
+    /// the revision but counts in the hash.
+    ///
+    /// Full runs are sealed, so the caller must run the store's jobs, pause while it is backlogged, and call
     /// [`Store::finish_import`] at the end.
     ///
     /// # Errors
     ///
-    /// [`ImportError`] when the record cannot stand there. The store is of no use then.
+    /// [`ImportError`] if the record is invalid or out of order. The store is then unusable.
     pub fn import(
         &mut self,
         at: Revision,
@@ -55,15 +56,15 @@ impl Store {
         }
         let malformed = |reason| ImportError::Malformed { at, reason };
         if at.main < 0 || !(0..=i64::from(u32::MAX)).contains(&at.sub) {
-            return Err(malformed("a revision that no store makes"));
+            return Err(malformed("revision is out of range"));
         }
-        let pair = KeyValue::decode(stored).map_err(|_| malformed("not a pair"))?;
+        let pair = KeyValue::decode(stored).map_err(|_| malformed("not a valid KeyValue message"))?;
         let record = match is_tombstone {
             false if stored.is_empty() => Record::raising(at),
-            _ if pair.key.is_empty() => return Err(malformed("no key")),
+            _ if pair.key.is_empty() => return Err(malformed("key is empty")),
             true => Record::tombstone(&pair.key, at, &mut self.record_arena),
-            false if pair.mod_revision != at.main => return Err(malformed("another revision")),
-            false if pair.version <= 0 => return Err(malformed("no version")),
+            false if pair.mod_revision != at.main => return Err(malformed("mod_revision does not match")),
+            false if pair.version <= 0 => return Err(malformed("version is not positive")),
             false => record_of(&pair, at, &mut self.record_arena),
         };
         if at.main > self.view.current {
@@ -75,12 +76,12 @@ impl Store {
         Ok(())
     }
 
-    /// Ends an import: the file was compacted at `compacted` (-1 for never), and its revision is at
-    /// least `current`. What the file still held although it was compacted is forgotten.
+    /// Raises the revision to at least `current`, and drops the records that the file still contained despite
+    /// its compaction at `compacted` (-1 for none).
     ///
     /// # Errors
     ///
-    /// [`Damage`] when what was imported and written before is damaged.
+    /// [`Damage`] if a segment written earlier in the import is corrupt.
     pub fn finish_import(&mut self, current: i64, compacted: i64) -> Result<(), Damage> {
         self.view.current = self.view.current.max(current).max(compacted);
         self.seal_when_due();

@@ -1,10 +1,10 @@
-//! Which keys a request means.
+//! The key range of a request.
 
 use std::ops::Bound;
 
 use bytes::Bytes;
 
-/// `range_end` on the wire for "every key from the first on".
+/// The `range_end` that means "no upper bound".
 const WIRE_UNBOUNDED: &[u8] = &[0];
 
 /// Where an [`Interval`] ends.
@@ -14,7 +14,7 @@ pub enum End {
     Single,
     /// Every key from the start on.
     Unbounded,
-    /// Keys before this one. At or below the start, the interval is empty.
+    /// Exclusive upper bound. The interval is empty if this is at or below the start.
     Before(Bytes),
 }
 
@@ -23,7 +23,7 @@ pub enum End {
 pub struct Interval {
     /// First key.
     pub start: Bytes,
-    /// Where it ends.
+    /// Upper bound.
     pub end: End,
 }
 
@@ -36,7 +36,7 @@ impl Interval {
         }
     }
 
-    /// Every key there can be.
+    /// The whole key space.
     pub fn all() -> Self {
         Interval {
             start: Bytes::new(),
@@ -44,8 +44,8 @@ impl Interval {
         }
     }
 
-    /// Reads the pair of fields that all requests share: no `range_end` means the single key, one
-    /// zero byte means no upper bound.
+    /// Converts a request's `key` and `range_end`. An empty `range_end` selects a single key, and one zero
+    /// byte means no upper bound.
     ///
     /// Source: etcd v3.7.1, `server/etcdserver/txn/range.go` (`mkGteRange`).
     pub fn from_wire(key: Bytes, range_end: Bytes) -> Self {
@@ -66,7 +66,7 @@ impl Interval {
         }
     }
 
-    /// Whether a key lies inside.
+    /// Whether the interval contains `key`.
     pub fn contains(&self, key: &[u8]) -> bool {
         match &self.end {
             End::Single => key == self.start.as_ref(),
@@ -75,12 +75,11 @@ impl Interval {
         }
     }
 
-    /// Whether no key can lie inside.
+    /// Whether the interval contains no possible key.
     pub fn is_empty(&self) -> bool {
         matches!(&self.end, End::Before(end) if *end <= self.start)
     }
 
-    /// The upper end as a bound on keys.
     pub(crate) fn upper(&self) -> Bound<&[u8]> {
         match &self.end {
             End::Single => Bound::Included(self.start.as_ref()),

@@ -1,18 +1,16 @@
 //! The multi-version store: every change gets a revision, and old revisions stay readable until
 //! they are compacted.
 //!
-//! [`Store`] is the one writer. A request is applied in a [`WriteTxn`], whose changes share one new
-//! revision and come back as an [`EventBatch`] for watchers. Readers hold a [`View`]: the state at
-//! one moment, immutable, taken from the store.
+//! [`Store`] is the only writer. It applies a request in a [`WriteTxn`], whose changes share one revision and
+//! yield an [`EventBatch`] for watchers. Readers use an immutable [`View`].
 //!
-//! Two things hold the state: the key index (key to its [`Change`]s, in memory) and the record log
-//! (revision to [`Record`], with the values; the newest in memory, the others in segment files that
-//! are mapped). Both are copy-on-write, so a view is a few references and a batch of writes copies
-//! each node it touches once. A record is encoded once, when it is applied; ranges, events, hashes
-//! and snapshots use the same bytes.
+//! The state consists of the in-memory key index (key to [`Change`]s) and the record log (revision to
+//! [`Record`], including values). The newest records are in memory, the others in mapped segment files. Both
+//! structures are copy-on-write, so a view costs a few reference counts. A record is encoded once; ranges,
+//! events, hashes and snapshots share its bytes.
 //!
-//! The store touches no disk: it hands out [`StoreJob`]s ([`Store::take_job`]), a checkpoint asks
-//! it for a [`StoreImage`], and [`Store::restore`] makes it again of the image and the segments.
+//! The store does no I/O. It emits [`StoreJob`]s ([`Store::take_job`]) and provides a [`StoreImage`] for
+//! checkpoints, from which [`Store::restore`] rebuilds it.
 //!
 //! Worked example, on an empty store (revision 1):
 //!
@@ -33,9 +31,9 @@
 //! txn.delete_range(&Interval::single(Bytes::from_static(b"a")));
 //! assert_eq!(txn.finish().expect("one change").revision, 3);
 //!
-//! let pair = before.get(b"a").expect("undamaged").expect("it is there");
+//! let pair = before.get(b"a").expect("undamaged").expect("key exists");
 //! assert_eq!(pair.value(), b"1");
-//! assert_eq!(store.view().change(b"a"), None);
+//! assert_eq!(store.view().key_metadata(b"a"), None);
 //! assert!(store.view().get_at(b"a", 2).expect("2 is not compacted").is_some());
 //! ```
 

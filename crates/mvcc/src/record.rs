@@ -1,13 +1,11 @@
 //! One stored change, encoded once.
 //!
-//! A record is made when a put or a delete is applied. Its `KeyValue` bytes are encoded then, and
-//! the same bytes go to ranges, watch events, previous pairs, snapshots and hashes: nothing is
-//! encoded twice, and key and value are slices of that buffer. When the record moves to a segment
-//! file, the buffer is a slice of the mapped file.
+//! A record's `KeyValue` is encoded when the put or delete is applied. Ranges, watch events, previous pairs,
+//! snapshots and hashes all use those bytes, and key and value are slices of them. Once the record is in a
+//! segment, the buffer is a slice of the mapped file.
 //!
-//! A tombstone has two forms, of which one is the front of the other: storage (the database file
-//! and the hash) holds a `KeyValue` with the key alone, a DELETE event adds the revision of the
-//! delete. [`Record::encoded`] gives the second, [`Record::stored`] the first.
+//! A tombstone has two encodings. The database file and the hash use a `KeyValue` with only the key
+//! ([`Record::stored`]). A DELETE event appends the revision ([`Record::encoded`]).
 
 use std::fmt;
 use std::ops::Range;
@@ -33,35 +31,35 @@ mod field {
     pub(super) const LEASE: u32 = 6;
 }
 
-/// Bytes that the tag of a field above takes: all numbers are below 16.
+/// All field numbers are below 16, so tags take one byte.
 const TAG_BYTES: usize = 1;
 
 /// One change of one key. Cheap to clone: one reference count.
 ///
-/// Beside its bytes it holds what is asked for all the time; the rest is read from them.
+/// Frequently used fields are cached; the others are decoded on demand.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Record {
     encoded: Bytes,
     mod_revision: Revision,
-    /// How long the key is; it comes first in `encoded`.
+    /// Length of the key, which is the first field in `encoded`.
     key_bytes: u32,
     is_tombstone: bool,
 }
 
-/// What an encoded record says behind its key.
+/// The fields that follow the key in an encoded record.
 #[derive(Debug, Default)]
 struct Fields {
     create_revision: i64,
     mod_revision: i64,
     /// 0 marks a tombstone.
     version: i64,
-    /// Where the value lies in the encoded record; empty when it is.
+    /// Position of the value in the encoded record.
     value: Range<usize>,
     lease: i64,
 }
 
 impl Fields {
-    /// Of the bytes that [`Record::encoded`] gave, behind the key; `None` when they cannot have been.
+    /// Parses [`Record::encoded`] from `key_end` on. Returns `None` if it is malformed.
     fn of(encoded: &[u8], key_end: usize) -> Option<Self> {
         let mut fields = Fields::default();
         let mut rest = encoded.get(key_end..)?;
@@ -92,7 +90,7 @@ impl Fields {
 }
 
 impl Record {
-    /// A put. `version` is 1 for the first write of an incarnation of the key.
+    /// `version` is 1 for the put that creates the key.
     pub(crate) fn put(
         key: &[u8],
         value: &[u8],
@@ -144,7 +142,6 @@ impl Record {
         }
     }
 
-    /// A delete.
     pub(crate) fn tombstone(key: &[u8], mod_revision: Revision, arena: &mut RecordArena) -> Self {
         let length = field_bytes(key.len()) + number_bytes(mod_revision.main);
         let encoded = arena.fill(length, |out| {
@@ -159,8 +156,8 @@ impl Record {
         }
     }
 
-    /// A pair as a range shows it that asks for no values: made from what the index knows. A range
-    /// that did not read the pair does not know its lease either.
+    /// Builds a pair for a `keys_only` range from the index. As in etcd, only ranges that read the whole pair
+    /// include the lease.
     pub(crate) fn without_value(key: KeyRef<'_>, change: &Change, with_lease: bool) -> Self {
         let lease = if with_lease {
             change.lease()
@@ -180,8 +177,8 @@ impl Record {
         )
     }
 
-    /// The change that raises the revision of a restored member and does nothing else: a pair of
-    /// the empty key, which no request can name, stored in no bytes at all.
+    /// A change that only bumps the revision of a restored member. It has the empty key, which no request can
+    /// name, and encodes to zero bytes.
     ///
     /// Source: etcd v3.7.1, `etcdutl/snapshot/v3_snapshot.go` (`unsafeBumpBucketsRevision`).
     pub(crate) fn raising(mod_revision: Revision) -> Self {
@@ -193,7 +190,7 @@ impl Record {
         }
     }
 
-    /// Reads the bytes that [`Record::encoded`] gave; `None` when they cannot have been.
+    /// Parses [`Record::encoded`]. Returns `None` if it is malformed.
     pub(crate) fn decode(mod_revision: Revision, encoded: Bytes) -> Option<Self> {
         if encoded.is_empty() {
             return Some(Record::raising(mod_revision));
@@ -211,7 +208,6 @@ impl Record {
         })
     }
 
-    /// Where the key lies in the encoded record.
     fn key_range(&self) -> Range<usize> {
         let length = self.key_bytes as usize;
         let end = field_bytes(length);
@@ -226,7 +222,7 @@ impl Record {
             };
         }
         let fields = Fields::of(&self.encoded, self.key_range().end);
-        fields.expect("it was made here or has been read once before")
+        fields.expect("record was validated when it was created")
     }
 
     /// The key.
@@ -249,27 +245,26 @@ impl Record {
         self.encoded.slice(self.fields().value)
     }
 
-    /// Store revision of the first write of this incarnation of the key; 0 for a tombstone.
+    /// The revision at which the key was last created; 0 for a tombstone.
     pub fn create_revision(&self) -> i64 {
         self.fields().create_revision
     }
 
-    /// Where in the history the change was made. Its `main` is `mod_revision` on the wire.
+    /// The revision of the change. Its `main` is `mod_revision` on the wire.
     pub fn mod_revision(&self) -> Revision {
         self.mod_revision
     }
 
-    /// Writes of this incarnation so far, from 1; 0 for a tombstone.
+    /// Number of puts since the key was last created; 0 for a tombstone.
     pub fn version(&self) -> i64 {
         self.fields().version
     }
 
-    /// The lease the key hangs on; 0 for none.
+    /// The lease that the key is attached to; 0 for none.
     pub fn lease(&self) -> LeaseId {
         LeaseId(self.fields().lease)
     }
 
-    /// What the index holds about it.
     pub(crate) fn change(&self) -> Change {
         let fields = self.fields();
         Change::new(
@@ -307,7 +302,6 @@ impl Record {
         self.encoded.slice(..self.stored().len())
     }
 
-    /// What [`Outline::of`] its bytes gives.
     pub(crate) fn outline(&self) -> Outline<'_> {
         Outline {
             key: self.key(),
@@ -346,7 +340,7 @@ impl fmt::Debug for Record {
     }
 }
 
-/// What an encoded record says of itself at its front.
+/// The parts of an encoded record that can be read without decoding all of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Outline<'a> {
     pub(crate) key: &'a [u8],
@@ -356,7 +350,7 @@ pub(crate) struct Outline<'a> {
 }
 
 impl<'a> Outline<'a> {
-    /// Of the bytes that [`Record::encoded`] gave; `None` when they cannot have been.
+    /// Parses the start of [`Record::encoded`]. Returns `None` if it is malformed.
     pub(crate) fn of(encoded: &'a [u8]) -> Option<Self> {
         if encoded.is_empty() {
             return Some(Outline {
@@ -367,7 +361,7 @@ impl<'a> Outline<'a> {
         }
         let (key, mut rest) = key_at_front(encoded)?;
         let key_end = encoded.len() - rest.len();
-        // Numbers come in the order of their fields, and only a pair has a version.
+        // Fields are in field-number order, and only a put has a version.
         let mut is_tombstone = true;
         while is_tombstone && rest.has_remaining() {
             let (number, wire) = decode_key(&mut rest).ok()?;
@@ -387,7 +381,7 @@ impl<'a> Outline<'a> {
     }
 }
 
-/// The key that an encoded record begins with, and what is behind it.
+/// Returns the key and the bytes after it.
 fn key_at_front(encoded: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut rest = encoded;
     if decode_key(&mut rest).ok()? != (field::KEY, WireType::LengthDelimited) {
@@ -397,7 +391,7 @@ fn key_at_front(encoded: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.split_at_checked(length)
 }
 
-/// Appends a field of bytes in parts, left out when empty.
+/// Writes the concatenation of `parts`. Omits the field if it is empty.
 fn put_bytes(number: u32, parts: &[&[u8]], out: &mut BytesMut) {
     let length: usize = parts.iter().map(|part| part.len()).sum();
     if length > 0 {
@@ -407,7 +401,7 @@ fn put_bytes(number: u32, parts: &[&[u8]], out: &mut BytesMut) {
     }
 }
 
-/// Appends a field with a number, left out when zero.
+/// Omits the field if it is zero.
 fn put_number(number: u32, value: i64, out: &mut BytesMut) {
     if value != 0 {
         encode_key(number, WireType::Varint, out);
@@ -430,9 +424,8 @@ fn number_bytes(value: i64) -> usize {
     }
 }
 
-/// Of a part of a record. A message on the wire cannot be longer than a `u32` says.
 fn length_of(bytes: usize) -> u32 {
-    u32::try_from(bytes).expect("a record comes from a message, whose length is a u32")
+    u32::try_from(bytes).expect("gRPC message lengths fit in u32")
 }
 
 #[cfg(test)]

@@ -11,25 +11,24 @@ pub const REVISION_FIRST: i64 = 1;
 /// accepted once.
 pub const NEVER_COMPACTED: i64 = -1;
 
-/// One change: the store revision of its request and its place inside the request.
+/// Identifies a change by its store revision and its position within the request.
 ///
-/// Ordered by `main`, then `sub`: the order of the history, of the events of a watch and of the
-/// records under a hash.
+/// Ordered by `main`, then `sub`. History, watch events and hashes all use this order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Revision {
     /// Store revision; the first change has 2, 0 stands for none.
     pub main: i64,
-    /// Place among the changes of one request, from 0.
+    /// Index of the change within its request.
     pub sub: i64,
 }
 
 impl Revision {
-    /// The first place of a store revision.
+    /// The first sub revision of `main`.
     pub const fn start_of(main: i64) -> Self {
         Revision { main, sub: 0 }
     }
 
-    /// A place after every change of a store revision.
+    /// An upper bound for all sub revisions of `main`.
     pub const fn end_of(main: i64) -> Self {
         Revision {
             main,
@@ -39,10 +38,10 @@ impl Revision {
 }
 
 impl From<Place> for Revision {
-    fn from(place: Place) -> Self {
+    fn from(revision: Place) -> Self {
         Revision {
-            main: place.main,
-            sub: place.sub,
+            main: revision.main,
+            sub: revision.sub,
         }
     }
 }

@@ -1,37 +1,35 @@
-//! The walk over all segment files that looks for damage nobody has met.
+//! Background scan of all segments for corruption.
 //!
-//! A disk can lose what it was given long before somebody reads it. Every read checks what it reads;
-//! the scrub reads the rest, one segment after the other in the order of the history, in bounded
-//! steps, and then begins again. It works on whatever view it is given: what the copier replaced
-//! meanwhile is found in the next round.
+//! Reads verify only the data that they touch. The scrubber verifies everything, segment by segment in
+//! bounded steps, and then starts over. A segment that is merged during a pass is checked in the next.
 
 use kvorum_storage::segment::{self, Damage, Place};
 
 use crate::View;
 
-/// Where the walk stands.
+/// Verifies the checksums of all segments incrementally.
 #[derive(Debug, Default)]
 pub struct Scrub {
     current: Option<segment::Scrub>,
-    /// Everything up to here was checked in this round.
+    /// The last revision checked in this pass.
     behind: Option<Place>,
 }
 
-/// What a step of the scrub did.
+/// The result of one scrub step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Scrubbed {
     /// Bytes that were checked.
     pub bytes: usize,
-    /// The step ended a round: every segment was checked.
+    /// Whether this step completed a pass over all segments.
     pub is_round: bool,
 }
 
 impl Scrub {
-    /// Checks about so many bytes more.
+    /// Verifies about `budget_bytes` more.
     ///
     /// # Errors
     ///
-    /// [`Damage`]. What it lies in must not be served, so the process has to stop.
+    /// [`Damage`] if a segment is corrupt. The process must stop so that the data is not served.
     pub fn step(&mut self, view: &View, budget_bytes: usize) -> Result<Scrubbed, Damage> {
         let mut current = match self.current.take() {
             Some(current) => current,

@@ -1,4 +1,4 @@
-//! The bytes of a new segment, made away from the writer's thread.
+//! Encodes new segments off the writer's thread.
 
 use std::ops::Bound;
 
@@ -11,11 +11,10 @@ use crate::Revision;
 use crate::index::KeyIndex;
 use crate::record_log::{self, RecordLog, Records, RunRecords};
 
-/// Bytes of budget that looking at one row of a key table counts for.
+/// Budget charged for scanning one key table row.
 const KEY_ROW_BYTES: usize = 64;
 
-/// A segment that is to be written. It holds what it is made of, which never changes, so it can be
-/// made on any thread, a step at a time.
+/// Produces a segment file chunk by chunk. It owns its immutable input and can run on any thread.
 #[derive(Debug)]
 pub struct SegmentImage {
     id: SegmentId,
@@ -24,41 +23,39 @@ pub struct SegmentImage {
 
 #[derive(Debug)]
 enum Making {
-    /// Of a sealed run, as it is: a checkpoint may list it before it is written, so nothing that a
-    /// compaction removed since may be left out.
+    /// A sealed run, unfiltered. A checkpoint may list it before it is written, so records compacted since
+    /// must stay.
     Run {
         records: Records,
         next: Revision,
         builder: Option<Box<Builder>>,
     },
-    /// Of segments.
+    /// Several existing segments.
     Copy(Box<Copying>),
-    /// Of a segment, as it is but for its number.
+    /// An existing segment under a new ID.
     File {
-        /// What of it is still to be read once, so that no damage is passed on.
+        /// Verifies the segment first, so that corruption does not spread.
         scrub: Option<Box<Scrub>>,
-        /// What of the file was not handed out.
+        /// The parts of the file not yet emitted.
         pieces: [Bytes; 3],
     },
 }
 
-/// The making of one segment out of several, in two walks: over the key tables, to learn what still
-/// exists, and over the changes.
+/// Merges segments in two passes: the first scans the key tables for live changes, the second copies them.
 #[derive(Debug)]
 struct Copying {
-    /// What the index knew when the copy began.
+    /// The index as of the start of the merge.
     index: KeyIndex,
-    /// Whether no run is older than the sources, so that dead tombstones can go.
+    /// Dead tombstones can be dropped only if no run is older than the sources.
     is_oldest: bool,
-    /// The key tables, once they are walked over; `None` before and after.
+    /// The key table scan, while it is in progress.
     rows: Option<MergedKeys>,
-    /// Whether all rows were looked at.
     looked: bool,
     /// One bit per change of all sources, in order: whether it still exists.
     kept: Vec<u64>,
-    /// The number of the first change of each source.
+    /// The bit index of each source's first change.
     first_rows: Vec<usize>,
-    /// How many changes were copied or left out.
+    /// Number of changes copied or skipped.
     copied: usize,
     merge: Merge,
 }
@@ -87,7 +84,7 @@ impl SegmentImage {
             changes - source.changes()
         });
         let first_rows = first_rows.collect();
-        let copying = Copying {
+        let merge = Copying {
             index,
             is_oldest,
             rows: None,
@@ -99,7 +96,7 @@ impl SegmentImage {
         };
         SegmentImage {
             id,
-            making: Making::Copy(Box::new(copying)),
+            making: Making::Copy(Box::new(merge)),
         }
     }
 
@@ -113,7 +110,7 @@ impl SegmentImage {
         }
     }
 
-    /// One segment for each run of a history, numbered in their order from `first`.
+    /// Returns one encoder per run, with IDs from `first`.
     pub(crate) fn of_history(first: SegmentId, log: &RecordLog) -> Vec<Self> {
         let ids = (first.0..).map(SegmentId);
         let images = ids.zip(log.runs()).map(|(id, run)| match run {
@@ -123,21 +120,21 @@ impl SegmentImage {
         images.collect()
     }
 
-    /// The number of the segment, and so the name of its file.
+    /// The segment's ID, which determines its file name.
     pub fn id(&self) -> SegmentId {
         self.id
     }
 
-    /// Makes the next piece of the file out of about so many bytes. With [`MergeStep::Empty`] there
-    /// is nothing to write, and [`crate::Store::written`] is told so.
+    /// Processes about `budget_bytes` and returns the next chunk. After [`MergeStep::Empty`] there is no
+    /// file, and the caller passes `None` to [`crate::Store::written`].
     ///
     /// # Errors
     ///
-    /// [`Damage`] when a segment that is copied is damaged. The process must stop.
+    /// [`Damage`] if a source segment is corrupt. The process must stop.
     ///
     /// # Panics
     ///
-    /// When called again after the last piece.
+    /// If called after the last chunk.
     pub fn step(&mut self, budget_bytes: usize) -> Result<MergeStep, Damage> {
         match &mut self.making {
             Making::Run {
@@ -145,8 +142,8 @@ impl SegmentImage {
                 next,
                 builder,
             } => Ok(build_step(records, next, builder, budget_bytes)),
-            Making::Copy(copying) => copying.step(budget_bytes),
-            Making::File { scrub, pieces } => file_step(scrub, pieces, budget_bytes),
+            Making::Copy(merge) => merge.step(budget_bytes),
+            Making::File { scrub, pieces: parts } => file_step(scrub, parts, budget_bytes),
         }
     }
 }
@@ -164,7 +161,7 @@ impl Copying {
         })
     }
 
-    /// Marks the changes of some rows that still exist, and tombstones as long as they are needed.
+    /// Also marks dead tombstones that are still needed.
     fn look(&mut self, budget_bytes: usize) -> Result<(), Damage> {
         let sources = self.merge.sources();
         let mut rows = match self.rows.take() {
@@ -188,7 +185,6 @@ impl Copying {
     }
 }
 
-/// Adds records of a run to a segment.
 fn build_step(
     records: &Records,
     next: &mut Revision,
@@ -197,7 +193,7 @@ fn build_step(
 ) -> MergeStep {
     let building = builder
         .as_mut()
-        .expect("an image is not asked for more than its last piece");
+        .expect("segment encoder called after its last chunk");
     let end = building.frame_bytes() + budget_bytes.max(1) as u64;
     for (at, logged) in records.ascend(Bound::Included(next)) {
         if building.frame_bytes() >= end {
@@ -210,24 +206,24 @@ fn build_step(
     MergeStep::Last(whole.unwrap_or_default())
 }
 
-/// Reads more of a segment, or hands out more of its file when all of it was found to be undamaged.
+/// Emits empty chunks until the whole segment is verified.
 fn file_step(
     scrub: &mut Option<Box<Scrub>>,
-    pieces: &mut [Bytes; 3],
+    parts: &mut [Bytes; 3],
     budget_bytes: usize,
 ) -> Result<MergeStep, Damage> {
-    if let Some(reading) = scrub {
-        let (_, is_whole) = reading.step(budget_bytes)?;
+    if let Some(scrubber) = scrub {
+        let (_, is_whole) = scrubber.step(budget_bytes)?;
         if is_whole {
             *scrub = None;
         }
         return Ok(MergeStep::Chunk(Bytes::new()));
     }
-    let [header, middle, end] = pieces;
-    for piece in [header, middle] {
-        if !piece.is_empty() {
-            let length = piece.len().min(budget_bytes.max(1));
-            return Ok(MergeStep::Chunk(piece.split_to(length)));
+    let [header, middle, end] = parts;
+    for part in [header, middle] {
+        if !part.is_empty() {
+            let length = part.len().min(budget_bytes.max(1));
+            return Ok(MergeStep::Chunk(part.split_to(length)));
         }
     }
     Ok(MergeStep::Last(std::mem::take(end)))

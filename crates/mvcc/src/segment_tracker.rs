@@ -1,6 +1,6 @@
-//! What the store knows about its runs and the segment files that they become.
+//! Bookkeeping for runs and their segment files.
 //!
-//! Only numbers and queues: the module `segments` decides what is sealed, copied and deleted.
+//! The `segments` module decides what to seal, merge and delete.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -11,7 +11,7 @@ use crate::hash::Section;
 use crate::record_log::Freed;
 use crate::segment_image::SegmentImage;
 
-/// Disk work that the store asks for.
+/// Disk work requested by the store.
 #[derive(Debug)]
 pub enum StoreJob {
     /// Write this file and make it durable, directory entry included; then open it and call
@@ -41,20 +41,19 @@ impl Live {
     }
 }
 
-/// A copy that has begun and is not written yet.
 #[derive(Debug)]
 pub(crate) struct RunningCopy {
     pub(crate) id: SegmentId,
-    /// The segments that it replaces, in their order.
+    /// The segments that it replaces, in order.
     pub(crate) sources: Vec<SegmentId>,
 }
 
 /// Tracks the runs of the history and their files.
 ///
 /// Invariants:
-/// - segment numbers are never used twice by a store and those restored from its images;
-/// - at most one copy is under way, and its sources are written segments;
-/// - what is known of live bytes equals what the index holds, for every run.
+/// - segment IDs are never reused, even across restores;
+/// - at most one merge is running, and its sources are written segments;
+/// - each run's live size matches the index.
 #[derive(Debug)]
 pub(crate) struct SegmentTracker {
     pub(crate) next_id: u64,
@@ -66,17 +65,17 @@ pub(crate) struct SegmentTracker {
     pub(crate) active_live: Live,
     /// For each sealed run.
     pub(crate) live: BTreeMap<SegmentId, Live>,
-    /// What each segment added to the hash of the last compaction. Dropped when a record in it dies.
+    /// Each segment's contribution to the last compaction hash. Dropped when one of its records dies.
     sections: BTreeMap<SegmentId, Section>,
     /// Sealed runs whose files are not durable yet.
     pub(crate) unwritten: BTreeSet<SegmentId>,
     pub(crate) copy: Option<RunningCopy>,
-    /// Stored bytes of the dead tombstones that a copy had to keep, by segment.
+    /// Stored bytes of the dead tombstones that a merge had to keep, by segment.
     pub(crate) kept_dead: BTreeMap<SegmentId, u64>,
     /// Replaced files that a checkpoint may still list.
     pub(crate) retired: BTreeSet<SegmentId>,
     pub(crate) jobs: VecDeque<StoreJob>,
-    /// Memory to be freed away from the writer's thread.
+    /// Memory to free off the writer's thread.
     pub(crate) freed: VecDeque<Freed>,
 }
 
@@ -105,50 +104,43 @@ impl SegmentTracker {
         SegmentId(self.next_id - 1)
     }
 
-    /// Counts a record that was appended to the active run.
     pub(crate) fn appended(&mut self, change: &Change, encoded_bytes: usize) {
         self.active_bytes += encoded_bytes as u64;
         self.active_live.add(change);
     }
 
-    /// Whether the hash of any segment is kept.
     pub(crate) fn has_sections(&self) -> bool {
         !self.sections.is_empty()
     }
 
-    /// The kept hash of a segment.
     pub(crate) fn section(&self, id: SegmentId) -> Option<Section> {
         self.sections.get(&id).copied()
     }
 
-    /// Keeps the hash of a segment.
-    pub(crate) fn keep_section(&mut self, id: SegmentId, section: Section) {
-        self.sections.insert(id, section);
+    pub(crate) fn keep_section(&mut self, id: SegmentId, hash: Section) {
+        self.sections.insert(id, hash);
     }
 
-    /// All kept hashes.
     pub(crate) fn sections(&self) -> impl Iterator<Item = (SegmentId, Section)> {
-        self.sections.iter().map(|(id, section)| (*id, *section))
+        self.sections.iter().map(|(id, hash)| (*id, *hash))
     }
 
-    /// Drops the kept hash of a segment in which a record dies.
     pub(crate) fn forget_section(&mut self, id: SegmentId) {
         self.sections.remove(&id);
     }
 
-    /// Joins the kept hashes of segments that are replaced by one with the same live records.
+    /// A merged segment has the same live records as its sources, so its hash is their concatenation.
     pub(crate) fn join_sections(&mut self, sources: &[SegmentId], id: SegmentId) {
         let mut joined = Some(Section::default());
         for source in sources {
-            let section = self.sections.remove(source);
+            let hash = self.sections.remove(source);
             joined = joined
-                .zip(section)
+                .zip(hash)
                 .map(|(front, back)| front.followed_by(&back));
         }
-        self.sections.extend(joined.map(|section| (id, section)));
+        self.sections.extend(joined.map(|hash| (id, hash)));
     }
 
-    /// Whether the active run is large enough to be sealed.
     pub(crate) fn is_due(&self) -> bool {
         self.seal_bytes
             .is_some_and(|bytes| self.active_bytes >= bytes)

@@ -1,20 +1,17 @@
-//! How the history gets into files and out of them again.
+//! The segment life cycle: sealing, merging and deletion.
 //!
-//! The store does not touch a disk: it hands out [`StoreJob`]s and is told when they are done.
+//! The store does no I/O. It emits [`StoreJob`]s, and the caller reports their completion.
 //!
-//! A run is *sealed* when it has [`HISTORY_SEGMENT_BYTES`] or a checkpoint is due, and waits to be written
-//! as a segment ([`SegmentImage`] makes the bytes, away from the writer's thread). When the file is
-//! durable and mapped, [`Store::written`] lets go of the memory. Until then the write-ahead log has
-//! the records, so no reply waits for this.
+//! A run is *sealed* when it reaches [`HISTORY_SEGMENT_BYTES`] or a checkpoint is due, and a [`SegmentImage`]
+//! encodes it on another thread. Once the file is durable and mapped, [`Store::written`] releases the memory.
+//! The WAL has the records until then, so no response waits.
 //!
-//! A compaction leaves dead records in the files. The *copier* ([`Store::copy`]) replaces a few
-//! neighbouring segments by one with what still exists. The old files stay until a checkpoint that
-//! does not list them is durable ([`Store::checkpointed`]), because a start after a crash reads
-//! what the last checkpoint lists; and their mapping stays as long as a view needs it.
+//! Compaction leaves dead records in the files. A *segment merge* ([`Store::copy`]) replaces adjacent
+//! segments with one that has only their live records. Crash recovery needs the old files until a checkpoint
+//! without them is durable ([`Store::checkpointed`]). They stay mapped while a view uses them.
 //!
-//! A copy keeps dead tombstones unless it begins with the oldest run: an older file may hold a dead put
-//! of the same key, and a start, which builds the index from what is in the files, would take that for
-//! alive. As the front of the history is copied, or dies as a whole, they go.
+//! A merge keeps dead tombstones unless it includes the oldest run. An older file may hold a dead put of the
+//! same key, which would be resurrected when a restart rebuilds the index.
 
 use std::collections::BTreeSet;
 
@@ -30,24 +27,24 @@ use crate::store::Store;
 /// twice [`HISTORY_SEGMENT_BYTES`] each.
 pub const UNWRITTEN_RUNS_MAX: usize = 4;
 
-/// A segment is copied when less than this part of its bytes is live, in percent.
+/// A segment is merged when its live share falls below this percentage.
 const LIVE_PERCENT_MIN: u64 = 70;
 
-/// So many small neighbours make one copy worthwhile although nothing in them is dead.
+/// This many adjacent small segments are merged even without dead records.
 const SMALL_SEGMENTS_MIN: usize = 4;
 
-/// Live bytes that one copy takes together, unless a single segment has more. It bounds the disk
-/// space that a copy needs before the old files can go.
+/// Maximum live bytes per merge, unless a single segment has more. Bounds the extra disk space that a merge
+/// needs.
 pub const COPIED_BYTES_MAX: u64 = 8 * HISTORY_SEGMENT_BYTES;
 
-/// The files in numbers, for the metrics.
+/// Segment statistics for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SegmentCounts {
     /// Segment files that hold the history.
     pub segments: usize,
     /// Stored bytes of the records in them.
     pub stored_bytes: u64,
-    /// Those of them that still exist.
+    /// Stored bytes of the live records.
     pub live_bytes: u64,
     /// Sealed runs that wait to be written.
     pub unwritten: usize,
@@ -56,21 +53,18 @@ pub struct SegmentCounts {
 }
 
 impl Store {
-    /// Lets the store seal a run when it has so many encoded bytes: [`HISTORY_SEGMENT_BYTES`] where jobs
-    /// are taken, fewer in tests. A store that nobody has told keeps the history in memory until
-    /// [`Store::seal`]. 0 counts as 1.
+    /// Sets the size at which runs are sealed: [`HISTORY_SEGMENT_BYTES`], or less in tests. 0 counts as 1. By
+    /// default the history stays in memory until [`Store::seal`].
     pub fn set_segment_bytes(&mut self, bytes: u64) {
         self.segments.seal_bytes = Some(bytes.max(1));
     }
 
-    /// Makes sure that no segment written from now on has a number below this one: to be told of
-    /// files that are in the directory although no checkpoint lists them.
+    /// Makes new segment IDs start at `id` or above, to avoid files that no checkpoint lists.
     pub fn number_segments_from(&mut self, id: SegmentId) {
         self.segments.next_id = self.segments.next_id.max(id.0);
     }
 
-    /// Ends the active run, so that all that was written so far becomes files. Not inside a
-    /// transaction.
+    /// Seals the active run and queues it for writing. Must not be called in a transaction.
     pub fn seal(&mut self) {
         if self.view.log.is_active_empty() {
             return;
@@ -86,49 +80,48 @@ impl Store {
         segments.jobs.push_back(StoreJob::Write(image));
     }
 
-    /// Seals the active run when it is large enough. Not inside a transaction.
+    /// Must not be called in a transaction.
     pub(crate) fn seal_when_due(&mut self) {
         if self.segments.is_due() {
             self.seal();
         }
     }
 
-    /// The next thing to do on the disk. Jobs may run side by side.
+    /// Returns the next disk job. Jobs may run concurrently.
     pub fn take_job(&mut self) -> Option<StoreJob> {
         self.segments.jobs.pop_front()
     }
 
-    /// What files have taken the place of, to be dropped where it delays nobody, after a view was published that does
-    /// not hold it.
+    /// Returns runs to drop on a background thread, after a view without them has been published.
     pub fn take_freed(&mut self) -> Option<Freed> {
         self.segments.freed.pop_front()
     }
 
-    /// A segment image is written and durable. `segment` is `None` when the image came out empty.
+    /// Reports that a segment is durable. `segment` is `None` if the merge result was empty.
     ///
     /// # Panics
     ///
-    /// When the segment is not the one that was handed out.
+    /// If no job requested this segment.
     pub fn written(&mut self, id: SegmentId, segment: Option<Segment>) {
         let given = segment.as_ref().map_or(id, Segment::id);
-        assert_eq!(given, id, "the segment is the one that was to be written");
+        assert_eq!(given, id, "written segment has the wrong ID");
         if self.segments.unwritten.remove(&id) {
             assert!(segment.is_some(), "a sealed run is not empty");
             let freed = self.view.log.replace(&[id], segment);
             return self.segments.freed.push_back(freed);
         }
-        let copy = self.segments.copy.take();
-        let copy = copy.filter(|copy| copy.id == id);
-        let copy = copy.expect("only what was handed out is written");
-        tracing::debug!(segment = %id, "copy is done");
+        let merge = self.segments.copy.take();
+        let merge = merge.filter(|merge| merge.id == id);
+        let merge = merge.expect("written segment must belong to a pending job");
+        tracing::debug!(segment = %id, "finished segment merge");
         let mut live = Live::default();
-        for source in &copy.sources {
-            let gone = self.segments.live.remove(source).unwrap_or_default();
-            live.changes += gone.changes;
-            live.bytes += gone.bytes;
+        for source in &merge.sources {
+            let source_live = self.segments.live.remove(source).unwrap_or_default();
+            live.changes += source_live.changes;
+            live.bytes += source_live.bytes;
             self.segments.kept_dead.remove(source);
         }
-        self.segments.join_sections(&copy.sources, id);
+        self.segments.join_sections(&merge.sources, id);
         if let Some(segment) = &segment {
             self.segments.live.insert(id, live);
             let dead = segment.stored_bytes().saturating_sub(live.bytes);
@@ -136,25 +129,23 @@ impl Store {
         } else {
             self.segments.forget_section(id);
         }
-        let freed = self.view.log.replace(&copy.sources, segment);
+        let freed = self.view.log.replace(&merge.sources, segment);
         self.segments.freed.push_back(freed);
-        self.segments.retired.extend(copy.sources);
+        self.segments.retired.extend(merge.sources);
     }
 
-    /// Whether so many runs wait to be written that nothing more should be applied until some are:
-    /// more than [`UNWRITTEN_RUNS_MAX`].
+    /// Whether more than [`UNWRITTEN_RUNS_MAX`] runs are waiting to be written. Apply should then pause.
     pub fn is_backlogged(&self) -> bool {
         self.segments.unwritten.len() > UNWRITTEN_RUNS_MAX
     }
 
-    /// A checkpoint that lists exactly these segments is durable: files that were replaced and are
-    /// not listed can go.
+    /// Reports a durable checkpoint, and queues the deletion of replaced segments that it does not list.
     pub fn checkpointed(&mut self, listed: &[SegmentId]) {
         let listed: BTreeSet<_> = listed.iter().copied().collect();
-        let gone: Vec<SegmentId> = self.segments.retired.difference(&listed).copied().collect();
+        let obsolete: Vec<SegmentId> = self.segments.retired.difference(&listed).copied().collect();
         self.segments.retired.retain(|id| listed.contains(id));
-        if !gone.is_empty() {
-            self.segments.jobs.push_back(StoreJob::Remove(gone));
+        if !obsolete.is_empty() {
+            self.segments.jobs.push_back(StoreJob::Remove(obsolete));
         }
     }
 
@@ -163,8 +154,8 @@ impl Store {
         ids.iter().all(|id| !self.segments.unwritten.contains(id))
     }
 
-    /// Begins to replace some neighbouring segments by one where that is worth it and no copy is
-    /// under way; returns whether it did. The copying itself is a [`StoreJob::Write`].
+    /// Queues a segment merge as a [`StoreJob::Write`] if one is worthwhile and no merge or compaction is
+    /// running. Returns whether it did.
     pub fn copy(&mut self) -> bool {
         if self.segments.copy.is_some() || self.is_compacting() {
             return false;
@@ -176,14 +167,14 @@ impl Store {
         let ids: Vec<SegmentId> = sources.iter().map(Segment::id).collect();
         let first = self.view.log.segments().next().map(|(id, _)| id);
         let is_oldest = ids.first().copied() == first;
-        tracing::debug!(segment = %id, sources = ids.len(), "copy begins");
+        tracing::debug!(segment = %id, sources = ids.len(), "starting segment merge");
         self.segments.copy = Some(RunningCopy { id, sources: ids });
         let image = SegmentImage::of_merge(id, sources, self.view.index.clone(), is_oldest);
         self.segments.jobs.push_back(StoreJob::Write(image));
         true
     }
 
-    /// The files in numbers.
+    /// Returns segment statistics.
     pub fn segment_counts(&self) -> SegmentCounts {
         let mut counts = SegmentCounts {
             unwritten: self.segments.unwritten.len(),
@@ -199,12 +190,12 @@ impl Store {
         counts
     }
 
-    /// A change is forgotten: its record is dead wherever it lies.
+    /// Updates the run's bookkeeping after a change was removed from the index.
     pub(crate) fn note_dead(&mut self, change: &Change) {
         let at = change.mod_revision();
         let segments = &mut self.segments;
-        // A dead tombstone is needed as long as files may hold older changes of its key: a start
-        // would take them for alive.
+        // Keep a dead tombstone while segments may hold older puts of its key, or a restart would resurrect
+        // them.
         let is_needed = change.is_tombstone() && self.view.log.segments().next().is_some();
         let live = match self.view.log.segment_of(at) {
             None if is_needed => Some(&mut segments.active_live),
@@ -216,17 +207,17 @@ impl Store {
             }
             Some(id) => segments.live.get_mut(&id),
         };
-        live.expect("each run is in the book").remove(change);
+        live.expect("every run has a live size").remove(change);
     }
 
-    /// The first neighbours that are mostly dead, else the first that are many and small.
+    /// Prefers the first adjacent segments with much dead data, then the first group of small ones.
     fn worth_copying(&self) -> Option<Vec<Segment>> {
         let mut candidates = Vec::new();
         for (id, segment) in self.view.log.segments() {
-            // Runs are written in order but for rare cases; those wait for the next time.
+            // Runs are rarely written out of order. Later segments can wait for the next merge.
             let Some(segment) = segment else { break };
             let live = self.segments.live.get(&id).map_or(0, |live| live.bytes);
-            // Nothing is older than the first, so a copy of it keeps no tombstone.
+            // A merge of the oldest segment drops its dead tombstones.
             let dead = self.segments.kept_dead.get(&id).copied().unwrap_or(0);
             let kept_dead = if candidates.is_empty() { 0 } else { dead };
             candidates.push(Candidate {
@@ -250,29 +241,27 @@ impl Store {
     }
 }
 
-/// A written segment that the copier looks at.
 struct Candidate<'a> {
     segment: &'a Segment,
-    /// Stored bytes that a copy would keep.
+    /// Stored bytes that a merge would keep.
     needed_bytes: u64,
 }
 
-/// The first neighbours that all are as wanted, at least so many.
+/// Finds the first group of at least `min_len` adjacent candidates that match `predicate`.
 fn first_group<'a, 'b>(
     candidates: &'a [Candidate<'b>],
-    wanted: impl Fn(&Candidate<'_>) -> bool,
-    least: usize,
+    predicate: impl Fn(&Candidate<'_>) -> bool,
+    min_len: usize,
 ) -> Option<&'a [Candidate<'b>]> {
     candidates
-        .chunk_by(|a, b| wanted(a) && wanted(b))
-        .filter(|group| wanted(&group[0]))
+        .chunk_by(|a, b| predicate(a) && predicate(b))
+        .filter(|group| predicate(&group[0]))
         .map(bounded)
-        .find(|group| group.len() >= least)
+        .find(|group| group.len() >= min_len)
 }
 
-/// The part of a group that is copied at once: not more than [`COPIED_BYTES_MAX`], and without a
-/// front that is larger than all the rest, so that a large segment is not copied for each small one
-/// that comes behind it.
+/// Limits a group to [`COPIED_BYTES_MAX`]. Also drops leading segments that are larger than all the rest, so
+/// that a large segment is not rewritten for each small one after it.
 fn bounded<'a, 'b>(mut group: &'a [Candidate<'b>]) -> &'a [Candidate<'b>] {
     let bytes = |group: &[Candidate<'_>]| group.iter().map(|c| c.needed_bytes).sum::<u64>();
     while let [first, rest @ ..] = group {

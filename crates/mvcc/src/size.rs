@@ -1,25 +1,23 @@
-//! How large the store is, in logical bytes.
+//! The logical size of the store.
 //!
-//! Sizes count records and a fixed estimate for their place in the index, never what a file or an
-//! allocator set aside, so that they are the same after a restart and a small quota is usable.
+//! Sizes count records plus a fixed index overhead, not file or allocator usage. They are therefore stable
+//! across restarts, and small quotas work.
 //!
-//! *In use* is what the compacted history needs; it falls in the moment of a compaction. *Total*
-//! is the most that was in use since the last defragmentation, as freed pages of a database file
-//! are used again but not given back.
+//! *In use* drops as soon as a compaction is applied. *Total* is its high-water mark since the last
+//! defragmentation, like a database file that reuses free pages but never shrinks.
 
-/// What an empty store counts for, in bytes: about what a fresh database file of etcd takes.
+/// Size of an empty store: about that of a new etcd database file.
 pub const STORE_BASE_BYTES: u64 = 20 * 1024;
 
-/// What a record counts for beside its stored pair, in bytes: its revision and its share of the
-/// index.
+/// Bytes counted per record for its revision and index entry.
 pub const RECORD_OVERHEAD_BYTES: u64 = 80;
 
 /// Logical size of the store, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sizes {
-    /// What a quota is compared with; never below `in_use_bytes`.
+    /// The size that the quota applies to; never below `in_use_bytes`.
     pub total_bytes: u64,
-    /// What the records that are not compacted take.
+    /// Size of the records that have not been compacted.
     pub in_use_bytes: u64,
 }
 
@@ -41,7 +39,7 @@ impl Sizes {
     pub(crate) fn shrink(&mut self, bytes: u64) {
         assert!(
             bytes + STORE_BASE_BYTES <= self.in_use_bytes,
-            "only counted bytes are freed"
+            "cannot free more bytes than are in use"
         );
         self.in_use_bytes -= bytes;
     }

@@ -1,20 +1,18 @@
-//! The one writer of the key-value state.
+//! The single writer of the key-value state.
 //!
-//! The state is a [`View`] that the store alone may change; [`Store::view`] hands out a copy, which
-//! costs a few reference counts and never changes again. Requests are applied one after the other,
-//! each in a [`crate::WriteTxn`]. There is no undo: whatever can refuse a request is checked before its
-//! transaction writes.
+//! The state is a [`View`] that only the store can change; [`Store::view`] returns a cheap immutable copy.
+//! Each request is applied in a [`crate::WriteTxn`]. There is no rollback, so all checks must happen before
+//! the first write.
 //!
-//! This module owns the state. Other modules add the operations to [`Store`]: `write_txn` and `import`
-//! write, `compaction` forgets, `segments` moves the history into files, `image` saves and restores.
+//! The modules `write_txn`, `import`, `compaction`, `segments` and `image` add operations to [`Store`].
 //!
 //! Invariants, checked by [`Store::check_invariants`]:
 //! - no record is above the current revision, and the compacted revision is not either;
 //! - every change in the index has its record in the log, and every change above the compacted
 //!   revision that the log holds is in the index;
-//! - when no pass is under way, the index holds what exists and nothing else;
-//! - the bytes in use are those of the changes that exist;
-//! - the book of live bytes says of each run what the index holds of it.
+//! - when no compaction is running, the index has no compacted changes;
+//! - the size in use equals the size of the surviving changes;
+//! - each run's live size matches the index.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -30,7 +28,7 @@ use crate::{Change, Counts, Event, Record, View};
 /// The multi-version store of one member.
 #[derive(Debug, Default)]
 pub struct Store {
-    /// The state as of now; its nodes are shared with the views handed out.
+    /// The current state. Shares its nodes with the published views.
     pub(crate) view: View,
     /// Compactions whose records are not all removed yet, oldest first.
     pub(crate) passes: VecDeque<Pass>,
@@ -50,7 +48,7 @@ impl Store {
         Store::default()
     }
 
-    /// The state as of now.
+    /// Returns an immutable view of the current state.
     pub fn view(&self) -> View {
         self.view.clone()
     }
@@ -70,34 +68,33 @@ impl Store {
         !self.passes.is_empty()
     }
 
-    /// What has been done since the store was made.
+    /// Returns the operation counters.
     pub fn counts(&self) -> Counts {
         self.counts
     }
 
-    /// Goes on counting where another store stopped, whose place this one takes.
+    /// Takes over the counters of the store that this one replaces.
     pub fn count_on(&mut self, before: Counts) {
         self.counts = before;
     }
 
-    /// The newest change of a key, maybe a tombstone.
+    /// The result may be a tombstone.
     pub(crate) fn newest(&self, key: &[u8]) -> Option<Change> {
         self.view.index.history(key).map(History::newest)
     }
 
-    /// Takes a change into index, log and books. It follows all others; `before` is the newest of
-    /// its key so far, which the caller has looked up.
-    pub(crate) fn take(&mut self, record: Record, before: Option<Change>) {
+    /// Appends a record to the index and the log. `previous` is the key's newest change so far.
+    pub(crate) fn take(&mut self, record: Record, previous: Option<Change>) {
         let change = record.change();
         let view = &mut self.view;
-        match before {
+        match previous {
             Some(_) => view.index.push(record.key(), change),
             None => view.index.insert(record.key(), change),
         }
-        // What dies when a compaction passes this place: the pair before it, and a tombstone.
-        let mut frees_bytes = before
-            .filter(|before| !before.is_tombstone())
-            .map_or(0, |before| before.counted_bytes());
+        // Compacting past this record frees the previous put and, if it is a tombstone, the record itself.
+        let mut frees_bytes = previous
+            .filter(|previous| !previous.is_tombstone())
+            .map_or(0, |previous| previous.counted_bytes());
         if change.is_tombstone() {
             frees_bytes += change.counted_bytes();
         }
@@ -106,8 +103,8 @@ impl Store {
         view.log.append(record, frees_bytes);
     }
 
-    /// Panics with the rule that broke when an invariant of the store does not hold, or a file is
-    /// damaged. Looks at everything: for tests and the simulator.
+    /// Panics if an invariant is violated or a segment is corrupt. Reads everything, so it is meant for tests
+    /// and the simulator.
     pub fn check_invariants(&self) {
         self.view.index.check_tree();
         self.view.log.check();
@@ -125,7 +122,7 @@ impl Store {
         } = &self.view;
         assert!(
             compacted <= current,
-            "a store is compacted at a revision that it reached"
+            "compacted revision must not exceed the current one"
         );
         let last = self.view.log.last().map_or(0, |last| last.main);
         assert!(last <= *current, "no record is above the current revision");
@@ -144,7 +141,7 @@ impl Store {
                 assert_eq!(
                     record.change(),
                     change,
-                    "the index tells of a change what its record tells"
+                    "index entry must match its record"
                 );
             }
         }
@@ -158,12 +155,12 @@ impl Store {
                 self.view
                     .index
                     .contains(record.key(), record.mod_revision()),
-                "what is not compacted is in the index"
+                "uncompacted records must be in the index"
             );
         }
     }
 
-    /// All changes in the index, and whether each exists.
+    /// All changes in the index, each with whether it survives the last compaction.
     fn changes(&self) -> impl Iterator<Item = (Change, bool)> {
         let compacted = self.view.compacted;
         self.view.index.iter().flat_map(move |(_, history)| {
@@ -190,11 +187,11 @@ impl Store {
         assert_eq!(
             sizes.in_use_bytes,
             STORE_BASE_BYTES + kept,
-            "bytes in use are those kept"
+            "size in use must match the surviving changes"
         );
         assert!(
             sizes.total_bytes >= sizes.in_use_bytes,
-            "what is in use is part of the total"
+            "size in use must not exceed the total"
         );
         let compacted = self.view.compacted;
         let lingering = existing
@@ -203,7 +200,7 @@ impl Store {
         let lingering: u64 = lingering.map(|change| change.counted_bytes()).sum();
         assert_eq!(
             self.lingering_tombstone_bytes, lingering,
-            "lingering tombstones are counted"
+            "wrong size for tombstones at the compacted revision"
         );
     }
 
@@ -217,12 +214,12 @@ impl Store {
             let run = self.view.log.segment_of(change.mod_revision());
             live.entry(run).or_default().add(&change);
         }
-        let book = self
+        let tracked = self
             .segments
             .live
             .iter()
             .map(|(id, live)| (Some(*id), *live));
-        let book: BTreeMap<_, _> = book.chain([(None, self.segments.active_live)]).collect();
-        assert_eq!(book, live, "the book of live bytes is right");
+        let tracked: BTreeMap<_, _> = tracked.chain([(None, self.segments.active_live)]).collect();
+        assert_eq!(tracked, live, "tracked live sizes must match the index");
     }
 }

@@ -1,13 +1,12 @@
 //! The key-value state at one moment, for any number of readers.
 //!
-//! A view is immutable. It answers reads at every revision from its compacted to its current one,
-//! whatever the store does meanwhile; what it keeps in memory is freed with it.
+//! A view is immutable. It serves every revision from its compacted to its current one, regardless of later
+//! writes and compactions.
 //!
-//! What the index knows ([`Change`]) is answered from memory and cannot fail. A [`Record`] may come
-//! from a segment file, and reading it fails when the file is damaged: then there is no answer, and
-//! the process has to stop.
+//! Index metadata ([`Change`]) is in memory, so reading it cannot fail. A [`Record`] may come from a segment;
+//! if that is corrupt, the read fails and the process must stop.
 //!
-//! Range requests are answered by the module `range`, which adds its methods to [`View`].
+//! The `range` module adds range requests to [`View`].
 
 use kvorum_storage::segment::Damage;
 
@@ -29,10 +28,10 @@ pub struct View {
     pub(crate) sizes: Sizes,
 }
 
-/// A record as a database file holds it.
+/// A record in the form that etcd's database file stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stored<'a> {
-    /// Where in the history the change was made.
+    /// The revision of the change.
     pub mod_revision: Revision,
     /// Whether it is a delete.
     pub is_tombstone: bool,
@@ -40,7 +39,7 @@ pub struct Stored<'a> {
     pub pair: &'a [u8],
 }
 
-/// How long a [`Stored`] is.
+/// The size of a [`Stored`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoredLength {
     /// Whether it is a delete.
@@ -49,22 +48,21 @@ pub struct StoredLength {
     pub pair_bytes: usize,
 }
 
-/// How much history one call returns. A revision is never split, so the last one may go over.
+/// Limits for one [`View::history`] call. A revision is never split, so the last one may exceed them.
 #[derive(Clone, Copy, Debug)]
 pub struct HistoryBounds {
-    /// Most distinct revisions; 0 counts as 1.
+    /// Maximum number of revisions; 0 counts as 1.
     pub revisions_max: usize,
-    /// Encoded bytes of pairs after which no further revision is begun.
+    /// The page ends once its encoded pairs reach this size.
     pub bytes_max: usize,
 }
 
-/// A stretch of history.
+/// The events of consecutive revisions.
 #[derive(Clone, Debug)]
 pub struct History {
     /// Whole revisions, ascending.
     pub batches: Vec<EventBatch>,
-    /// Where to go on: everything from the asked revision up to, but without, this one is in
-    /// `batches`. Above the current revision when the history was read to its end.
+    /// The first revision not covered by this page. Above the current revision at the end of the history.
     pub next_revision: i64,
 }
 
@@ -98,12 +96,12 @@ impl View {
         self.sizes
     }
 
-    /// Keys in the index: those with a pair, and deleted ones whose history is still held.
+    /// Number of keys in the index, including deleted keys that still have history.
     pub fn keys(&self) -> i64 {
         self.index.known()
     }
 
-    /// Turns the revision of a request into the one to read at: 0 and below mean the newest.
+    /// Returns the revision to read at. Values of 0 and below mean the current revision.
     ///
     /// # Errors
     ///
@@ -122,8 +120,8 @@ impl View {
         Ok(asked)
     }
 
-    /// Checks the revision of a range inside a transaction. Unlike for a range of its own, a
-    /// negative revision is compared too, so that it is refused once anything was compacted.
+    /// Validates the revision of a range in a transaction. Unlike in a standalone range, a negative revision
+    /// is rejected once the store has been compacted.
     ///
     /// Source: etcd v3.7.1, `server/etcdserver/txn/range.go` (`checkRange`).
     ///
@@ -153,7 +151,7 @@ impl View {
         Ok(())
     }
 
-    /// What the index knows of the pair at a key, at the newest revision.
+    /// Returns the key's current metadata, or `None` if the key does not exist.
     pub fn change(&self, key: &[u8]) -> Option<Change> {
         let newest = self.index.history(key)?.newest();
         Some(newest).filter(|newest| !newest.is_tombstone())
@@ -177,7 +175,7 @@ impl View {
     ///
     /// # Errors
     ///
-    /// [`Damage`] when the file that holds it is damaged.
+    /// [`Damage`] if its segment is corrupt.
     pub fn get(&self, key: &[u8]) -> Result<Option<Record>, Damage> {
         let change = self.change(key);
         change.map(|change| self.log.read(&change)).transpose()
@@ -194,8 +192,7 @@ impl View {
         Ok(change.map(|change| self.log.read(&change)).transpose()?)
     }
 
-    /// The keys of an interval that have a pair at the newest revision, ascending, with what the
-    /// index knows of it.
+    /// Returns the existing keys of an interval with their metadata, ascending.
     pub fn live_changes<'a>(
         &'a self,
         interval: &'a Interval,
@@ -206,8 +203,7 @@ impl View {
             .filter(|(_, newest)| !newest.is_tombstone())
     }
 
-    /// The pairs of an interval at the newest revision, keys ascending. Each can fail to be read
-    /// when its file is damaged.
+    /// Returns the current pairs of an interval, ascending by key.
     pub fn live<'a>(
         &'a self,
         interval: &'a Interval,
@@ -229,13 +225,13 @@ impl View {
         let mut events: Vec<Event> = Vec::new();
         let mut bytes = 0;
         let mut records = self.records_from(Revision::start_of(from));
-        let mut coming = records.next().transpose()?;
-        while let Some(record) = coming {
+        let mut lookahead = records.next().transpose()?;
+        while let Some(record) = lookahead {
             bytes += record.encoded().len();
             let revision = record.mod_revision().main;
             events.push(Event { record });
-            coming = records.next().transpose()?;
-            let next = coming.as_ref().map(|next| next.mod_revision().main);
+            lookahead = records.next().transpose()?;
+            let next = lookahead.as_ref().map(|next| next.mod_revision().main);
             if next == Some(revision) {
                 continue;
             }
@@ -257,12 +253,12 @@ impl View {
         })
     }
 
-    /// The pair an event replaced: what a read one revision earlier sees. `None` for the first put
-    /// of a key, and when that revision is compacted.
+    /// Returns the pair that an event replaced, or `None` if the event created the key or the previous
+    /// revision is compacted.
     ///
     /// # Errors
     ///
-    /// [`Damage`] when the file that holds it is damaged.
+    /// [`Damage`] if its segment is corrupt.
     pub fn previous(&self, event: &Event) -> Result<Option<Record>, Damage> {
         let before = event.record.mod_revision().main - 1;
         if event.is_create() || before < self.compacted {
@@ -272,34 +268,33 @@ impl View {
         change.map(|change| self.log.read(&change)).transpose()
     }
 
-    /// Every record that exists, in revision order: what a database file of etcd holds. Each can
-    /// fail to be read when its file is damaged.
+    /// Returns all uncompacted records in revision order.
     pub fn records(&self) -> impl Iterator<Item = Result<Record, Damage>> {
         self.records_from(Revision::default())
     }
 
-    /// Every record that exists as a database file holds it, in revision order.
+    /// Like [`View::records`], but borrowed and in the form of etcd's database file.
     pub fn stored(&self) -> impl Iterator<Item = Result<Stored<'_>, Damage>> {
-        self.log.outlines().filter_map(move |outline| {
-            let (at, outline) = match outline {
-                Ok(outline) => outline,
+        self.log.outlines().filter_map(move |summary| {
+            let (at, summary) = match summary {
+                Ok(summary) => summary,
                 Err(damage) => return Some(Err(damage)),
             };
-            let exists = self.index.keeps_outlined(at, &outline, self.compacted);
+            let exists = self.index.keeps_outlined(at, &summary, self.compacted);
             exists.then_some(Ok(Stored {
                 mod_revision: at,
-                is_tombstone: outline.is_tombstone,
-                pair: outline.stored,
+                is_tombstone: summary.is_tombstone,
+                pair: summary.stored,
             }))
         })
     }
 
-    /// How long each of them is. What lies in files is not compared with its checksum, so this may be wrong where
-    /// [`View::stored`] meets damage.
+    /// Returns the sizes of [`View::stored`]. Skips checksums, so sizes may be wrong for records that
+    /// [`View::stored`] reports as corrupt.
     pub fn stored_lengths(&self) -> impl Iterator<Item = Result<StoredLength, Damage>> {
-        self.log.glances(self.compacted).filter_map(move |glance| {
-            let (at, outline) = match glance {
-                Ok(Glance::Outline(at, outline)) => (at, outline),
+        self.log.glances(self.compacted).filter_map(move |item| {
+            let (at, summary) = match item {
+                Ok(Glance::Outline(at, summary)) => (at, summary),
                 Ok(Glance::Pair(pair_bytes)) => {
                     let is_tombstone = false;
                     return Some(Ok(StoredLength {
@@ -309,10 +304,10 @@ impl View {
                 }
                 Err(damage) => return Some(Err(damage)),
             };
-            let exists = self.index.keeps_outlined(at, &outline, self.compacted);
+            let exists = self.index.keeps_outlined(at, &summary, self.compacted);
             exists.then_some(Ok(StoredLength {
-                is_tombstone: outline.is_tombstone,
-                pair_bytes: outline.stored.len(),
+                is_tombstone: summary.is_tombstone,
+                pair_bytes: summary.stored.len(),
             }))
         })
     }
@@ -329,8 +324,8 @@ impl View {
         self.hashes.known()
     }
 
-    /// Hashes the history up to a revision, 0 for the newest. At the revision of one of the last
-    /// [`crate::HASHES_KEPT_MAX`] compactions, the hash is that of the moment before it.
+    /// Hashes the history up to `revision` (0 for the current one). For one of the last
+    /// [`crate::HASHES_KEPT_MAX`] compaction revisions, returns the hash from just before that compaction.
     ///
     /// # Errors
     ///
@@ -340,7 +335,7 @@ impl View {
         if let Some(kept) = self.hashes.at(revision, &self.index, &self.log)? {
             return Ok(kept);
         }
-        // A negative number is taken as it is: nothing lies below it.
+        // A negative revision is used as is and covers no records.
         // Source: etcd v3.7.1, `server/storage/mvcc/kvstore.go` (`hashByRev`).
         let revision = match revision {
             ..0 => revision,

@@ -1,4 +1,4 @@
-//! Applying one request.
+//! Write transactions.
 
 use bytes::Bytes;
 use kvorum_proto::etcdserverpb::RangeRequest;
@@ -8,15 +8,15 @@ use crate::range::{self, RangeReply, Reader};
 use crate::store::Store;
 use crate::{Change, Event, EventBatch, Interval, ReadError, Record, Revision, View};
 
-/// Capacity of the event buffer that is kept from one transaction to the next, in events.
+/// Maximum capacity of the reused event buffer, in events.
 const EVENT_BUFFER_KEPT: usize = 128;
 
 /// The changes of one request: one store revision, sub revisions from 0 in the order of the calls.
 /// Reads see the changes made so far.
 ///
-/// A transaction cannot be taken back, and must end with [`WriteTxn::finish`].
+/// There is no rollback, and the caller must call [`WriteTxn::finish`].
 #[derive(Debug)]
-#[must_use = "a transaction ends with finish, which returns its events"]
+#[must_use = "call `finish` to get the transaction's events"]
 pub struct WriteTxn<'a> {
     store: &'a mut Store,
     events: Vec<Event>,
@@ -24,7 +24,7 @@ pub struct WriteTxn<'a> {
 }
 
 impl Store {
-    /// Begins to apply one request. All its changes get one new store revision.
+    /// Starts a write transaction. All its changes share one new revision.
     pub fn begin(&mut self) -> WriteTxn<'_> {
         let events = std::mem::take(&mut self.event_buffer);
         WriteTxn {
@@ -36,18 +36,17 @@ impl Store {
 }
 
 impl WriteTxn<'_> {
-    /// The state with the changes made so far. A clone of it taken in the middle of a transaction
-    /// shows half a request and must not be published.
+    /// The state including this transaction's changes so far. It must not be published before `finish`.
     pub fn view(&self) -> &View {
         &self.store.view
     }
 
-    /// The store revision: that of this transaction once it changed something, else the one before.
+    /// The transaction's revision once it has written, and the previous revision until then.
     pub fn revision(&self) -> i64 {
         self.store.view.current
     }
 
-    /// Writes a pair; `lease` 0 hangs it on none. Returns the new pair.
+    /// Writes a pair and returns its record. A `lease` of 0 means no lease.
     pub fn put(&mut self, key: &[u8], value: &[u8], lease: LeaseId) -> Record {
         let at = self.next_revision();
         let before = self.store.newest(key);
@@ -73,8 +72,8 @@ impl WriteTxn<'_> {
         record
     }
 
-    /// Deletes the pairs of an interval, keys ascending. Returns what the index knew of them;
-    /// deleting nothing is no change. Who wants the pairs themselves reads them before.
+    /// Deletes the keys of an interval in ascending order and returns their metadata. Callers that need the
+    /// values must read them first.
     pub fn delete_range(&mut self, interval: &Interval) -> Vec<(Bytes, Change)> {
         self.operations += 1;
         self.store.counts.deletes += 1;
@@ -90,11 +89,11 @@ impl WriteTxn<'_> {
         deleted
     }
 
-    /// Answers a range at the state of the transaction, and counts it.
+    /// Evaluates a range that sees this transaction's writes.
     ///
     /// # Errors
     ///
-    /// [`ReadError`] when the asked revision cannot be read. To fail a whole transaction before it
+    /// [`ReadError`] when the requested revision cannot be read. To fail a whole transaction before it
     /// writes, check with [`View::check_txn_revision`] first.
     pub fn range(&mut self, request: &RangeRequest) -> Result<RangeReply, ReadError> {
         self.operations += 1;
@@ -102,7 +101,7 @@ impl WriteTxn<'_> {
         range::execute(self, request)
     }
 
-    /// Ends the transaction. `None` when it changed nothing; the store revision is then as before.
+    /// Ends the transaction. Returns `None`, and leaves the revision unchanged, if it wrote nothing.
     pub fn finish(mut self) -> Option<EventBatch> {
         if self.operations > 1 {
             self.store.counts.txns += 1;
@@ -119,7 +118,7 @@ impl WriteTxn<'_> {
         batch
     }
 
-    /// Where the next change lies. The first change of the transaction moves the store revision.
+    /// The first change increments the store revision.
     fn next_revision(&mut self) -> Revision {
         if self.events.is_empty() {
             self.store.view.current += 1;
@@ -144,10 +143,10 @@ impl Reader for WriteTxn<'_> {
 
 impl Drop for WriteTxn<'_> {
     fn drop(&mut self) {
-        // Events that nobody takes would be a gap for every watcher.
+        // Watchers would miss the dropped events.
         assert!(
             self.events.is_empty() || std::thread::panicking(),
-            "a transaction that wrote ends with finish"
+            "write transaction dropped without calling finish"
         );
     }
 }

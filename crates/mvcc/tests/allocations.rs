@@ -1,9 +1,9 @@
-//! What a write costs in allocations once a store has been written to for a while, counted and not timed.
+//! Counts allocations per write in the steady state.
 //!
-//! This has a program of its own, since whatever else runs in it would be counted too. As in a server a view is
-//! published behind each batch of writes, so that the next one finds all nodes shared.
+//! This is a separate binary because the allocator counts the whole process. As in the server, a view is
+//! published after each batch, so the next batch finds all nodes shared.
 
-#![allow(clippy::unwrap_used)] // What fails here fails the test.
+#![allow(clippy::unwrap_used)] // Test helpers may panic.
 
 use std::alloc::System;
 
@@ -15,19 +15,18 @@ use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-/// Writes that are counted: as many of each of [`MANY`] keys as the largest piece of changes takes, so that all that a
-/// key costs now and then is counted.
+/// Enough writes to fill the largest history chunk of each of [`MANY`] keys, so that amortized costs are
+/// included.
 const WRITES: usize = 61 * MANY;
 const MANY: usize = 1_000;
 const VALUE: [u8; 256] = [b'v'; 256];
 
-/// A store with some keys that were written so often.
 struct Load {
     store: Store,
     /// A view held by readers, so that writes have to copy what it shares.
     published: View,
     keys: Vec<Vec<u8>>,
-    /// Where the next key is, in steps that are prime to their number.
+    /// Index of the current key. Advances by a stride that is coprime with the number of keys.
     at: usize,
 }
 
@@ -64,7 +63,7 @@ impl Load {
         }
     }
 
-    /// Two keys per transaction, and each put that finds one deletes it.
+    /// Each transaction takes two keys, and deletes each if it exists or else puts it.
     fn put_or_delete(&mut self, writes: usize, batch: usize) {
         for write in 0..writes / 2 {
             let pair = [self.next_key(), self.next_key()];
@@ -85,7 +84,7 @@ impl Load {
     }
 }
 
-/// Allocations per write of what `write` does [`WRITES`] times.
+/// `write` must perform [`WRITES`] writes.
 fn count(write: impl FnOnce()) -> f64 {
     let region = Region::new(ALLOCATOR);
     write();
@@ -96,11 +95,11 @@ fn count(write: impl FnOnce()) -> f64 {
 #[test]
 fn steady_writes_take_few_allocations() {
     let mut report = Vec::new();
-    let mut check = |what: &str, allocations: f64, most: f64| {
+    let mut check = |case: &str, allocations: f64, limit: f64| {
         report.push(format!(
-            "{what}: {allocations:.3} per write, {most} at most"
+            "{case}: {allocations:.3} per write, {limit} at most"
         ));
-        assert!(allocations <= most, "too many: {report:#?}");
+        assert!(allocations <= limit, "too many allocations: {report:#?}");
     };
     let mut few = Load::new(64, 100);
     check("64 keys", count(|| few.put(WRITES, 64)), 0.3);
@@ -115,8 +114,8 @@ fn steady_writes_take_few_allocations() {
             many.put(MANY, 64);
         }
     });
-    check("a reader that stays", held_views, 0.3);
-    // A delete makes lists of what it deletes, and two events take a list too.
+    check("long-lived reader", held_views, 0.3);
+    // Deletes allocate a result list, and so do batches of two events.
     let mut mixed = Load::new(64, 100);
     let puts_and_deletes = count(|| mixed.put_or_delete(WRITES, 64));
     check("puts and deletes", puts_and_deletes, 3.0);

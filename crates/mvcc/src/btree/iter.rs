@@ -1,24 +1,24 @@
-//! Walking a tree in order, either way, from any bound.
+//! Ordered iteration in either direction from any bound.
 
 use super::keys::{Cut, Keys};
 use super::node::{Child, Leaf, Node};
 
-/// Depth that covers any tree that fits in memory, so that the path is allocated once.
+/// Deep enough for any tree that fits in memory, so the path is allocated once.
 const DEPTH_USUAL: usize = 8;
 
 /// Entries of a tree in ascending or descending order.
 #[derive(Clone, Debug)]
 pub(crate) struct Iter<'a, Ks: Keys, V> {
-    /// The inner nodes above the leaf, each with the place of the child that is being walked.
+    /// The leaf's ancestors, each with the index of the current child.
     path: Vec<(&'a [Child<Ks, V>], usize)>,
     leaf: Option<&'a Leaf<Ks, V>>,
-    /// Ascending: the place of the next entry. Descending: one past it.
+    /// Index of the next entry when ascending, one past it when descending.
     at: usize,
     ascending: bool,
 }
 
 impl<'a, Ks: Keys, V> Iter<'a, Ks, V> {
-    /// The entries behind a cut, ascending, or those before it, descending.
+    /// Iterates over the entries after `cut` if ascending, else over those before it.
     pub(super) fn start(
         root: Option<&'a Node<Ks, V>>,
         ascending: bool,
@@ -88,8 +88,8 @@ impl<'a, Ks: Keys, V> Iter<'a, Ks, V> {
 
 #[cfg(test)]
 thread_local! {
-    /// Entries that iterators have given out on this thread: the work of a read, for tests.
-    pub(crate) static GIVEN_OUT: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+    /// Entries yielded on this thread. Tests use it to measure the cost of a read.
+    pub(crate) static ENTRIES_YIELDED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
 }
 
 impl<'a, Ks: Keys, V> Iterator for Iter<'a, Ks, V> {
@@ -97,7 +97,7 @@ impl<'a, Ks: Keys, V> Iterator for Iter<'a, Ks, V> {
 
     fn next(&mut self) -> Option<Self::Item> {
         #[cfg(test)]
-        GIVEN_OUT.with(|given| given.set(given.get() + 1));
+        ENTRIES_YIELDED.with(|count| count.set(count.get() + 1));
         let mut leaf = self.leaf?;
         let at = if self.ascending {
             if self.at == leaf.values.len() {

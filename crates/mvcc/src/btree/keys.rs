@@ -1,60 +1,54 @@
-//! What a node asks of the list of its keys.
+//! The key list of a tree node.
 
 use std::borrow::Borrow;
 use std::fmt::Debug;
 
-/// A list of keys that ascend strictly.
+/// A strictly ascending list of keys.
 pub(crate) trait Keys: Clone + Debug + Default {
-    /// What keys are looked up by.
+    /// The lookup type.
     type Key: Ord + ?Sized;
-    /// A key as the list gives it out.
+    /// A key borrowed from the list.
     type Ref<'a>: Copy + Debug
     where
         Self: 'a;
-    /// A key on its own.
     type Owned: Borrow<Self::Key>;
 
-    /// Number of keys.
     fn len(&self) -> usize;
 
-    /// The key at a place that there is.
+    /// Panics if `at` is out of bounds.
     fn at(&self, at: usize) -> Self::Ref<'_>;
 
-    /// The place of a key; where it belongs when it is not there.
+    /// Returns the key's index, or its insertion point as the error.
     fn search(&self, key: &Self::Key) -> Result<usize, usize>;
 
-    /// Puts a key where it belongs.
+    /// `at` must be the key's insertion point.
     fn insert(&mut self, at: usize, key: &Self::Key);
 
-    /// Takes a key out.
     fn remove(&mut self, at: usize);
 
-    /// Takes the keys from a place on out, into a list with room for so many in all; either part may be empty. Neither
-    /// keeps the room of the other.
-    fn split_off(&mut self, at: usize, places: usize) -> Self;
+    /// Moves the keys from `at` on into a new list and shrinks this one. Either may end up empty.
+    fn split_off(&mut self, at: usize, capacity: usize) -> Self;
 
-    /// Adds keys that are above all.
+    /// All keys of `right` must be greater than those in this list.
     fn append(&mut self, right: &Self);
 
-    /// Adds a key above all to a list of which [`Keys::take_fitted`] makes others.
+    /// Appends a greater key to a scratch list, which [`Keys::take_fitted`] drains.
     fn push(&mut self, key: &Self::Key);
 
-    /// Takes all keys out, into a list that has no more room than they need. The room stays here.
+    /// Moves all keys into a list without spare capacity. This list keeps its allocation.
     fn take_fitted(&mut self) -> Self;
 
-    /// The same keys, with room for so many in all.
-    fn with_room(&self, places: usize) -> Self;
+    fn with_room(&self, capacity: usize) -> Self;
 
-    /// Whether so many keys of such length are more than a leaf should have.
+    /// Whether the keys take too many bytes for one leaf.
     fn is_heavy(&self) -> bool;
 
-    /// The key at a place, on its own.
     fn owned(&self, at: usize) -> Self::Owned;
 
-    /// A key above all of these and not above any of `right`. Neither list is empty.
+    /// Returns a key greater than all in this list and at most the first of `right`. Neither list may be
+    /// empty.
     fn separator(&self, right: &Self) -> Self::Owned;
 
-    /// How many keys lie before a cut.
     fn count_before(&self, cut: Cut<'_, Self::Key>) -> usize {
         match cut {
             Cut::Start => 0,
@@ -65,7 +59,7 @@ pub(crate) trait Keys: Clone + Debug + Default {
     }
 }
 
-/// A place between keys.
+/// A position between two keys.
 #[derive(Debug)]
 pub(crate) enum Cut<'a, K: ?Sized> {
     Start,
@@ -82,10 +76,10 @@ impl<K: ?Sized> Clone for Cut<'_, K> {
 
 impl<K: ?Sized> Copy for Cut<'_, K> {}
 
-/// How many places a full array of a node grows by: little slack, since most nodes never grow.
+/// Slots added when a node's array is full. Small, because most nodes never grow.
 pub(super) const GROWTH: usize = 4;
 
-/// Keys of one size, as they are.
+/// Fixed-size keys, stored uncompressed.
 impl<K: Ord + Copy + Debug> Keys for Vec<K> {
     type Key = K;
     type Ref<'a>
@@ -114,8 +108,8 @@ impl<K: Ord + Copy + Debug> Keys for Vec<K> {
         Vec::remove(self, at);
     }
 
-    fn split_off(&mut self, at: usize, places: usize) -> Self {
-        split_with_room(self, at, places)
+    fn split_off(&mut self, at: usize, capacity: usize) -> Self {
+        split_with_room(self, at, capacity)
     }
 
     fn append(&mut self, right: &Self) {
@@ -132,8 +126,8 @@ impl<K: Ord + Copy + Debug> Keys for Vec<K> {
         fitted
     }
 
-    fn with_room(&self, places: usize) -> Self {
-        cloned_with_room(self, places)
+    fn with_room(&self, capacity: usize) -> Self {
+        cloned_with_room(self, capacity)
     }
 
     fn is_heavy(&self) -> bool {
@@ -149,17 +143,15 @@ impl<K: Ord + Copy + Debug> Keys for Vec<K> {
     }
 }
 
-/// A copy of some items, with room for so many in all.
-pub(super) fn cloned_with_room<T: Clone>(items: &[T], places: usize) -> Vec<T> {
-    let mut copy = Vec::with_capacity(places.max(items.len()));
+pub(super) fn cloned_with_room<T: Clone>(items: &[T], capacity: usize) -> Vec<T> {
+    let mut copy = Vec::with_capacity(capacity.max(items.len()));
     copy.extend_from_slice(items);
     copy
 }
 
-/// Takes the items from a place on out, into a list with room for so many in all. Half of all nodes would keep the room
-/// of the half that they gave away.
-pub(super) fn split_with_room<T>(items: &mut Vec<T>, at: usize, places: usize) -> Vec<T> {
-    let mut right = Vec::with_capacity(places.max(items.len() - at));
+/// Like `Vec::split_off`, but shrinks the left half, which would otherwise waste half its capacity.
+pub(super) fn split_with_room<T>(items: &mut Vec<T>, at: usize, capacity: usize) -> Vec<T> {
+    let mut right = Vec::with_capacity(capacity.max(items.len() - at));
     right.extend(items.drain(at..));
     items.shrink_to(at + GROWTH);
     right

@@ -1,4 +1,4 @@
-//! Building a tree from entries in order, from the leaves up.
+//! Bottom-up bulk loading from sorted entries.
 
 use std::borrow::Borrow;
 use std::sync::Arc;
@@ -8,17 +8,15 @@ use super::node::{CHILDREN_MAX, Child, Inner, LEAF_ENTRIES_MAX, Leaf, Node, sum_
 use super::spare::Spare;
 use super::{Sum, Tree, Weigh};
 
-/// A node with what sets it apart from the one before it; `None` for the first of all.
+/// A node and the separator from its left neighbour (`None` for the leftmost node).
 struct Part<Ks: Keys, V> {
     separator: Option<Ks::Owned>,
     child: Child<Ks, V>,
 }
 
-/// Takes entries that ascend strictly and makes a tree of them, every node but the last of its
-/// level full.
+/// Builds a tree from strictly ascending entries. Only the last node of each level is partly filled.
 pub(crate) struct Loader<Ks: Keys, V> {
     leaves: Vec<Part<Ks, V>>,
-    /// The keys of the last leaf.
     before: Option<Arc<Ks>>,
     /// The leaf that is being filled.
     keys: Ks,
@@ -37,7 +35,6 @@ impl<Ks: Keys, V> Default for Loader<Ks, V> {
 }
 
 impl<Ks: Keys, V: Clone + Weigh> Loader<Ks, V> {
-    /// Takes the next entry.
     pub(crate) fn push(&mut self, key: &Ks::Key, value: V) {
         if self.values.is_empty() {
             self.values.reserve_exact(LEAF_ENTRIES_MAX);
@@ -49,7 +46,6 @@ impl<Ks: Keys, V: Clone + Weigh> Loader<Ks, V> {
         }
     }
 
-    /// The tree of all that was pushed.
     pub(crate) fn finish(mut self) -> Tree<Ks, V> {
         if !self.values.is_empty() {
             self.end_leaf();
@@ -85,7 +81,6 @@ impl<Ks: Keys, V: Clone + Weigh> Loader<Ks, V> {
     }
 }
 
-/// A node above neighbours.
 fn inner<Ks: Keys, V>(parts: impl Iterator<Item = Part<Ks, V>>) -> Part<Ks, V> {
     let (mut separators, mut children) = (Ks::default(), Vec::new());
     let (mut sum, mut first) = (Sum::default(), None);
@@ -94,7 +89,7 @@ fn inner<Ks: Keys, V>(parts: impl Iterator<Item = Part<Ks, V>>) -> Part<Ks, V> {
         match part.separator {
             separator if children.is_empty() => first = separator,
             Some(separator) => separators.push(separator.borrow()),
-            None => unreachable!("only the first leaf of all has nothing before it"),
+            None => unreachable!("only the leftmost node has no separator"),
         }
         children.push(part.child);
     }

@@ -1,26 +1,22 @@
-//! A copy-on-write B+tree: one writer changes it in place, any number of snapshots stay as they are.
+//! A copy-on-write B+tree with one writer and any number of immutable snapshots.
 //!
-//! A snapshot is a clone of the tree: one reference to its root. The writer copies a node only
-//! when a snapshot can still see it, which the reference count of the node tells; from then on the
-//! copy belongs to the writer alone and is changed in place. A batch of writes between two
-//! snapshots therefore copies each node it touches once, however many writes go through it. Copies lie where nodes lay
-//! that no snapshot shows any more: see the module `spare`.
+//! A snapshot is a clone of the tree: one reference to its root. The writer copies a node only if its
+//! reference count shows that a snapshot shares it, so a batch of writes copies each node at most once.
+//! Copies reuse the memory of retired nodes (see `node_pool`).
 //!
-//! Copying a node costs one reference count per child or value. The keys of a node lie in a list
-//! ([`Keys`]) behind one reference, which is copied only when the set of keys changes: replacing a
-//! value below a node with 32 keys does not touch the 32 keys. Keys of bytes are packed: see the
-//! module `packed`. What stands between two children is the shortest key that sets them apart.
+//! A node's keys ([`Keys`]) are reference-counted separately and copied only when the key set changes. Byte
+//! keys are prefix-compressed (see `packed`), and separators are as short as possible.
 //!
-//! Every inner node keeps, for each child, the number of entries below it and the sum of their
-//! weights ([`Weigh`]), so a range of any size is counted by walking down twice.
+//! Inner nodes store each child's entry count and total weight ([`Weigh`]), so counting any range takes two
+//! descents.
 //!
 //! Invariants, checked by [`Tree::check_invariants`]:
-//! - all leaves are at the same depth, and no node is empty or over its bound;
-//! - keys ascend strictly, and lie between the separators above them;
-//! - the sums kept in inner nodes equal what lies below them.
+//! - all leaves are at the same depth, and no node is empty or overfull;
+//! - keys ascend strictly and lie between their ancestors' separators;
+//! - the totals in inner nodes match their subtrees.
 //!
-//! Nodes may be less than half full: ascending inserts fill nodes to the brim, and removals join
-//! a small node with a neighbour only where both fit in one.
+//! Nodes may be less than half full: ascending inserts split off a single entry, and removals merge a small
+//! node with a neighbour only if both fit in one.
 
 mod iter;
 mod keys;
@@ -33,7 +29,7 @@ use std::ops::{AddAssign, Bound, SubAssign};
 use std::sync::Arc;
 
 #[cfg(test)]
-pub(crate) use iter::GIVEN_OUT;
+pub(crate) use iter::ENTRIES_YIELDED;
 pub(crate) use iter::Iter;
 use keys::Cut;
 pub(crate) use keys::Keys;
@@ -43,26 +39,23 @@ pub use packed::KeyRef;
 pub(crate) use packed::Packed;
 use spare::Spare;
 
-/// What an entry adds to the weight of a range. It may change only inside [`Tree::update`] and
-/// [`Tree::insert`], which keep the sums.
+/// A value's contribution to the weight of a range. The weight may change only inside [`Tree::update`] and
+/// [`Tree::insert`], which maintain the totals.
 pub(crate) trait Weigh {
-    /// Whether entries come behind all others and are many, so that a leaf will be full soon: it has the room for
-    /// that from the beginning, and no other leaf has any to spare.
+    /// Whether entries are always appended. If so, leaves fill quickly and are allocated at full capacity.
     const COMES_IN_ORDER: bool = false;
 
-    /// Whether the tree keeps memory of its nodes to use it again, which is only worth it in one that is always written.
+    /// Whether to pool retired nodes. Pays off only for trees that are written constantly.
     const REUSES_NODES: bool = true;
 
     /// The weight of one entry, in a unit the owner of the tree chooses; never negative.
     fn weight(&self) -> i64;
 }
 
-/// Entries and weight of a part of a tree. Differences of sums may be negative.
+/// Entry count and total weight of a subtree or range. Negative when used as a delta.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Sum {
-    /// Number of entries.
     pub(crate) entries: i64,
-    /// Sum of the weights.
     pub(crate) weight: i64,
 }
 
@@ -80,7 +73,7 @@ impl SubAssign for Sum {
     }
 }
 
-/// An ordered map with cheap snapshots; see the module for how.
+/// An ordered map with cheap snapshots.
 #[derive(Clone, Debug)]
 pub(crate) struct Tree<Ks: Keys, V> {
     root: Option<Arc<Node<Ks, V>>>,
@@ -99,22 +92,19 @@ impl<Ks: Keys, V> Default for Tree<Ks, V> {
 }
 
 impl<Ks: Keys, V: Clone + Weigh> Tree<Ks, V> {
-    /// Entries and weight of the whole tree.
     pub(crate) fn sum(&self) -> Sum {
         self.sum
     }
 
-    /// Whether there is no entry.
     pub(crate) fn is_empty(&self) -> bool {
         self.root.is_none()
     }
 
-    /// The value at a key.
     pub(crate) fn get(&self, key: &Ks::Key) -> Option<&V> {
         self.root.as_deref()?.get(key)
     }
 
-    /// The entry with the greatest key that is not above `key`.
+    /// Returns the last entry at or below `key`.
     pub(crate) fn floor(&self, key: &Ks::Key) -> Option<(Ks::Ref<'_>, &V)> {
         self.root.as_deref()?.floor(key)
     }
@@ -124,7 +114,7 @@ impl<Ks: Keys, V: Clone + Weigh> Tree<Ks, V> {
         self.root.as_deref()?.last()
     }
 
-    /// Sets the value at a key and returns the one that was there.
+    /// Inserts a value and returns the previous one.
     pub(crate) fn insert(&mut self, key: &Ks::Key, value: V) -> Option<V> {
         let Some(root) = &mut self.root else {
             self.sum = Sum {
@@ -135,9 +125,9 @@ impl<Ks: Keys, V: Clone + Weigh> Tree<Ks, V> {
             return None;
         };
         self.spare.reclaim_after_snapshot(root);
-        let mut change = Sum::default();
-        let (old, split) = Node::insert(root, key, value, &mut change, &mut self.spare);
-        self.sum += change;
+        let mut delta = Sum::default();
+        let (old, split) = Node::insert(root, key, value, &mut delta, &mut self.spare);
+        self.sum += delta;
         if let Some(split) = split {
             let left = Arc::clone(root);
             self.root = Some(Arc::new(Node::above(left, self.sum, split)));
@@ -145,8 +135,8 @@ impl<Ks: Keys, V: Clone + Weigh> Tree<Ks, V> {
         old
     }
 
-    /// Changes the value at a key in place; `None` when there is none. Meant for keys that are
-    /// there: the way to the key is copied from snapshots before the key is found.
+    /// Updates a value in place, or returns `None` if the key is absent. Shared nodes on the path are copied
+    /// even then.
     pub(crate) fn update<R>(
         &mut self,
         key: &Ks::Key,
@@ -154,20 +144,20 @@ impl<Ks: Keys, V: Clone + Weigh> Tree<Ks, V> {
     ) -> Option<R> {
         let root = self.root.as_mut()?;
         self.spare.reclaim_after_snapshot(root);
-        let mut change = Sum::default();
-        let result = Node::update(root, key, change_value, &mut change, &mut self.spare);
-        self.sum += change;
+        let mut delta = Sum::default();
+        let result = Node::update(root, key, change_value, &mut delta, &mut self.spare);
+        self.sum += delta;
         result
     }
 
-    /// Takes the entry at a key out; nothing is copied when there is none.
+    /// Removes an entry. Copies no nodes if the key is absent.
     pub(crate) fn remove(&mut self, key: &Ks::Key) -> Option<V> {
         self.get(key)?;
         let root = self.root.as_mut()?;
         self.spare.reclaim_after_snapshot(root);
-        let mut change = Sum::default();
-        let removed = Node::remove(root, key, &mut change, &mut self.spare);
-        self.sum += change;
+        let mut delta = Sum::default();
+        let removed = Node::remove(root, key, &mut delta, &mut self.spare);
+        self.sum += delta;
         if root.len() == 0 {
             self.root = None;
         } else {
@@ -189,7 +179,6 @@ impl<Ks: Keys, V: Clone + Weigh> Tree<Ks, V> {
         }
     }
 
-    /// Entries in ascending order from a lower bound on.
     pub(crate) fn ascend(&self, from: Bound<&Ks::Key>) -> Iter<'_, Ks, V> {
         let cut = match from {
             Bound::Unbounded => Cut::Start,
@@ -199,7 +188,6 @@ impl<Ks: Keys, V: Clone + Weigh> Tree<Ks, V> {
         Iter::start(self.root.as_deref(), true, cut)
     }
 
-    /// Entries in descending order from an upper bound down.
     pub(crate) fn descend(&self, from: Bound<&Ks::Key>) -> Iter<'_, Ks, V> {
         let cut = match from {
             Bound::Unbounded => Cut::End,
@@ -209,13 +197,13 @@ impl<Ks: Keys, V: Clone + Weigh> Tree<Ks, V> {
         Iter::start(self.root.as_deref(), false, cut)
     }
 
-    /// Panics when an invariant of the module does not hold. Walks the whole tree.
+    /// Walks the whole tree and panics if an invariant is violated.
     pub(crate) fn check_invariants(&self) {
         let sum = self
             .root
             .as_deref()
             .map_or(Sum::default(), |root| root.check(None, None).1);
-        assert_eq!(sum, self.sum, "the sum of the tree equals what is in it");
+        assert_eq!(sum, self.sum, "tree totals must match its entries");
     }
 }
 

@@ -1,4 +1,4 @@
-//! The nodes of the tree and the recursive steps of its changes.
+//! Tree nodes and the recursive operations on them.
 
 use std::borrow::Borrow;
 use std::sync::Arc;
@@ -7,20 +7,19 @@ use super::keys::{Cut, GROWTH, Keys, cloned_with_room, insert_at, split_with_roo
 use super::spare::Spare;
 use super::{Sum, Weigh};
 
-/// Most values in a leaf. A write copies one leaf, so a small one is cheap to write and a large
-/// one is cheap to list; 32 values of pointer size fill a few cache lines.
+/// A write copies one leaf, so small leaves favour writes and large ones favour scans. 32 pointer-sized
+/// values fill a few cache lines.
 pub(super) const LEAF_ENTRIES_MAX: usize = 32;
 
-/// The same where they come in order, so that only the last leaf is ever copied.
+/// Append-only trees copy only their last leaf and can afford larger ones.
 const ORDERED_LEAF_ENTRIES_MAX: usize = 2 * LEAF_ENTRIES_MAX;
 
-/// Room that a leaf has which will be full: it is divided when it has one value more than it may.
+/// A leaf briefly holds one extra value before it splits.
 pub(super) const ORDERED_LEAF_ROOM: usize = ORDERED_LEAF_ENTRIES_MAX + 1;
 
-/// Most children of an inner node.
 pub(super) const CHILDREN_MAX: usize = 32;
 
-/// A node with fewer parts than this is joined with a neighbour when both fit in one node.
+/// Smaller nodes are merged with a neighbour if both fit in one node.
 const JOIN_BELOW: usize = 8;
 
 #[derive(Debug)]
@@ -48,7 +47,7 @@ pub(super) struct Child<Ks: Keys, V> {
     pub(super) sum: Sum,
 }
 
-/// The right part of a node that had become too large, for its parent to take in.
+/// The right half of a split node, to be inserted into its parent.
 pub(super) struct Split<Ks: Keys, V> {
     separator: Ks::Owned,
     right: Child<Ks, V>,
@@ -63,7 +62,6 @@ impl<Ks: Keys, V> Clone for Child<Ks, V> {
     }
 }
 
-/// The room that a new leaf has from the beginning.
 fn room<V: Weigh>() -> usize {
     if V::COMES_IN_ORDER {
         ORDERED_LEAF_ROOM
@@ -72,7 +70,6 @@ fn room<V: Weigh>() -> usize {
     }
 }
 
-/// Most values in a leaf.
 fn leaf_entries_max<V: Weigh>() -> usize {
     if V::COMES_IN_ORDER {
         ORDERED_LEAF_ENTRIES_MAX
@@ -82,7 +79,6 @@ fn leaf_entries_max<V: Weigh>() -> usize {
 }
 
 impl<Ks: Keys, V: Clone + Weigh> Node<Ks, V> {
-    /// A leaf with one entry.
     pub(super) fn first(key: &Ks::Key, value: V) -> Self {
         Node::Leaf(Leaf {
             keys: Arc::new(only::<Ks>(key).with_room(room::<V>())),
@@ -90,7 +86,7 @@ impl<Ks: Keys, V: Clone + Weigh> Node<Ks, V> {
         })
     }
 
-    /// A new root over a split one. `sum` is that of both parts together.
+    /// Creates the root above a split node. `sum` covers both halves.
     pub(super) fn above(left: Arc<Node<Ks, V>>, mut sum: Sum, split: Split<Ks, V>) -> Self {
         sum -= split.right.sum;
         Node::Inner(Inner {
@@ -99,29 +95,26 @@ impl<Ks: Keys, V: Clone + Weigh> Node<Ks, V> {
         })
     }
 
-    /// The same, with room for so many parts in all.
-    pub(super) fn copy_with_room(&self, places: usize) -> Self {
+    pub(super) fn copy_with_room(&self, capacity: usize) -> Self {
         match self {
             Node::Leaf(leaf) => Node::Leaf(Leaf {
                 keys: Arc::clone(&leaf.keys),
-                values: cloned_with_room(&leaf.values, places),
+                values: cloned_with_room(&leaf.values, capacity),
             }),
             Node::Inner(inner) => Node::Inner(Inner {
                 separators: Arc::clone(&inner.separators),
-                children: cloned_with_room(&inner.children, places),
+                children: cloned_with_room(&inner.children, capacity),
             }),
         }
     }
 
-    /// How many parts a copy has that is to have room for some more.
-    pub(super) fn parts_of_copy(&self, more: usize) -> usize {
+    pub(super) fn parts_of_copy(&self, additional: usize) -> usize {
         match self {
-            Node::Leaf(leaf) => (leaf.values.len() + more).max(room::<V>()),
+            Node::Leaf(leaf) => (leaf.values.len() + additional).max(room::<V>()),
             Node::Inner(inner) => inner.children.len(),
         }
     }
 
-    /// How many parts fit without new memory.
     pub(super) fn places(&self) -> usize {
         match self {
             Node::Leaf(leaf) => leaf.values.capacity(),
@@ -129,7 +122,7 @@ impl<Ks: Keys, V: Clone + Weigh> Node<Ks, V> {
         }
     }
 
-    /// Takes all parts out; only their memory stays.
+    /// Removes all values or children but keeps the allocation.
     pub(super) fn clear(&mut self) {
         match self {
             Node::Leaf(leaf) => leaf.values.clear(),
@@ -137,13 +130,13 @@ impl<Ks: Keys, V: Clone + Weigh> Node<Ks, V> {
         }
     }
 
-    /// Makes a node without parts the same as another of its kind.
+    /// Copies `other` into this node, which must be empty and of the same kind.
     pub(super) fn fill_with(&mut self, other: &Self) {
         match (self, other) {
             (Node::Leaf(leaf), Node::Leaf(other)) => {
                 leaf.values.extend_from_slice(&other.values);
                 match Arc::get_mut(&mut leaf.keys) {
-                    // There is room for the key that comes next.
+                    // Reuse the allocation: it has capacity for the next key.
                     Some(keys) if V::COMES_IN_ORDER => keys.clone_from(&other.keys),
                     _ => leaf.keys = Arc::clone(&other.keys),
                 }
@@ -152,7 +145,7 @@ impl<Ks: Keys, V: Clone + Weigh> Node<Ks, V> {
                 inner.separators = Arc::clone(&other.separators);
                 inner.children.extend_from_slice(&other.children);
             }
-            _ => unreachable!("free nodes are kept by their kind"),
+            _ => unreachable!("leaves and inner nodes are pooled separately"),
         }
     }
 
@@ -164,7 +157,6 @@ impl<Ks: Keys, V: Clone + Weigh> Node<Ks, V> {
         }
     }
 
-    /// The child of an inner node that has no other.
     pub(super) fn only_child(&self) -> Option<Arc<Node<Ks, V>>> {
         match self {
             Node::Inner(inner) if inner.children.len() == 1 => {
@@ -191,8 +183,8 @@ impl<Ks: Keys, V: Clone + Weigh> Node<Ks, V> {
                 Some((leaf.keys.at(at), &leaf.values[at]))
             }
             Node::Inner(inner) => {
-                // Removals may leave only greater keys in the child; then the one before it ends
-                // with the floor.
+                // After removals the child may hold only greater keys. The floor is then the last entry of
+                // its left sibling.
                 let at = inner.child_of(key);
                 let before = at.checked_sub(1).map(|left| &inner.children[left].node);
                 inner.children[at]
@@ -213,66 +205,65 @@ impl<Ks: Keys, V: Clone + Weigh> Node<Ks, V> {
         }
     }
 
-    /// Inserts below this node; `change` takes what that adds to the sums above.
+    /// Inserts into this subtree and sets `delta` to the change in its totals.
     pub(super) fn insert(
         this: &mut Arc<Self>,
         key: &Ks::Key,
         value: V,
-        change: &mut Sum,
-        spare: &mut Spare<Ks, V>,
+        delta: &mut Sum,
+        pool: &mut Spare<Ks, V>,
     ) -> (Option<V>, Option<Split<Ks, V>>) {
-        match spare.make_mut(this, 1) {
-            Node::Leaf(leaf) => leaf.insert(key, value, change),
+        match pool.make_mut(this, 1) {
+            Node::Leaf(leaf) => leaf.insert(key, value, delta),
             Node::Inner(inner) => {
                 let at = inner.child_of(key);
                 let child = &mut inner.children[at];
-                let (old, split) = Node::insert(&mut child.node, key, value, change, spare);
-                child.sum += *change;
+                let (old, split) = Node::insert(&mut child.node, key, value, delta, pool);
+                child.sum += *delta;
                 (old, split.and_then(|split| inner.take_in(at, split)))
             }
         }
     }
 
-    /// Changes the value at a key that is there.
     pub(super) fn update<R>(
         this: &mut Arc<Self>,
         key: &Ks::Key,
         change_value: impl FnOnce(&mut V) -> R,
-        change: &mut Sum,
-        spare: &mut Spare<Ks, V>,
+        delta: &mut Sum,
+        pool: &mut Spare<Ks, V>,
     ) -> Option<R> {
-        match spare.make_mut(this, 0) {
+        match pool.make_mut(this, 0) {
             Node::Leaf(leaf) => {
                 let at = leaf.keys.search(key).ok()?;
                 let value = &mut leaf.values[at];
-                change.weight -= value.weight();
+                delta.weight -= value.weight();
                 let result = change_value(value);
-                change.weight += value.weight();
+                delta.weight += value.weight();
                 Some(result)
             }
             Node::Inner(inner) => {
                 let at = inner.child_of(key);
                 let child = &mut inner.children[at];
-                let result = Node::update(&mut child.node, key, change_value, change, spare);
-                child.sum += *change;
+                let result = Node::update(&mut child.node, key, change_value, delta, pool);
+                child.sum += *delta;
                 result
             }
         }
     }
 
-    /// Removes a key that is there. The node may be empty afterwards; its parent mends that.
+    /// May leave the node empty, in which case the parent removes it.
     pub(super) fn remove(
         this: &mut Arc<Self>,
         key: &Ks::Key,
-        change: &mut Sum,
-        spare: &mut Spare<Ks, V>,
+        delta: &mut Sum,
+        pool: &mut Spare<Ks, V>,
     ) -> Option<V> {
-        match spare.make_mut(this, 0) {
+        match pool.make_mut(this, 0) {
             Node::Leaf(leaf) => {
                 let at = leaf.keys.search(key).ok()?;
                 Arc::make_mut(&mut leaf.keys).remove(at);
                 let value = leaf.values.remove(at);
-                *change = Sum {
+                *delta = Sum {
                     entries: -1,
                     weight: -value.weight(),
                 };
@@ -281,15 +272,14 @@ impl<Ks: Keys, V: Clone + Weigh> Node<Ks, V> {
             Node::Inner(inner) => {
                 let at = inner.child_of(key);
                 let child = &mut inner.children[at];
-                let removed = Node::remove(&mut child.node, key, change, spare);
-                child.sum += *change;
-                inner.mend(at, spare);
+                let removed = Node::remove(&mut child.node, key, delta, pool);
+                child.sum += *delta;
+                inner.mend(at, pool);
                 removed
             }
         }
     }
 
-    /// Sums the entries before a cut.
     pub(super) fn sum_before(&self, cut: Cut<'_, Ks::Key>) -> Sum {
         let mut sum = Sum::default();
         let mut node = self;
@@ -327,7 +317,7 @@ impl<Ks: Keys, V: Clone + Weigh> Node<Ks, V> {
         }
     }
 
-    /// Checks the node between two separators; returns its height and its sum.
+    /// Returns the subtree's height and totals.
     pub(super) fn check(&self, low: Option<&Ks::Key>, high: Option<&Ks::Key>) -> (usize, Sum) {
         match self {
             Node::Leaf(leaf) => {
@@ -335,7 +325,7 @@ impl<Ks: Keys, V: Clone + Weigh> Node<Ks, V> {
                 assert_eq!(leaf.keys.len(), count, "each key of a leaf has a value");
                 assert!(
                     (1..=leaf_entries_max::<V>()).contains(&count),
-                    "a leaf is in bounds"
+                    "leaf is empty or overfull"
                 );
                 check_keys(leaf.keys.as_ref(), low, high);
                 (0, sum_of(&leaf.values))
@@ -345,7 +335,6 @@ impl<Ks: Keys, V: Clone + Weigh> Node<Ks, V> {
     }
 }
 
-/// Keys ascend, and lie between the separators above them.
 fn check_keys<Ks: Keys>(keys: &Ks, low: Option<&Ks::Key>, high: Option<&Ks::Key>) {
     let owned: Vec<Ks::Owned> = (0..keys.len()).map(|at| keys.owned(at)).collect();
     let keys = || owned.iter().map(|key| key.borrow());
@@ -360,16 +349,16 @@ impl<Ks: Keys, V: Clone + Weigh> Leaf<Ks, V> {
         &mut self,
         key: &Ks::Key,
         value: V,
-        change: &mut Sum,
+        delta: &mut Sum,
     ) -> (Option<V>, Option<Split<Ks, V>>) {
         match self.keys.search(key) {
             Ok(at) => {
                 let old = std::mem::replace(&mut self.values[at], value);
-                change.weight = self.values[at].weight() - old.weight();
+                delta.weight = self.values[at].weight() - old.weight();
                 (Some(old), None)
             }
             Err(at) => {
-                *change = Sum {
+                *delta = Sum {
                     entries: 1,
                     weight: value.weight(),
                 };
@@ -409,17 +398,16 @@ impl<Ks: Keys, V: Clone + Weigh> Leaf<Ks, V> {
 }
 
 impl<Ks: Keys, V: Clone + Weigh> Inner<Ks, V> {
-    /// The child under which a key belongs.
     fn child_of(&self, key: &Ks::Key) -> usize {
         self.separators.count_before(Cut::Behind(key))
     }
 
     fn check(&self, low: Option<&Ks::Key>, high: Option<&Ks::Key>) -> (usize, Sum) {
         let (count, separators) = (self.children.len(), self.separators.len());
-        assert_eq!(separators + 1, count, "a separator between two children");
+        assert_eq!(separators + 1, count, "wrong number of separators");
         assert!(
             (1..=CHILDREN_MAX).contains(&count),
-            "an inner node is in bounds"
+            "inner node is empty or overfull"
         );
         check_keys(self.separators.as_ref(), low, high);
         let owned: Vec<Ks::Owned> = (0..separators)
@@ -430,23 +418,23 @@ impl<Ks: Keys, V: Clone + Weigh> Inner<Ks, V> {
             let left = at.checked_sub(1).map(|left| owned[left].borrow());
             let right = owned.get(at).map(|right| right.borrow());
             let (height, sum) = child.node.check(left.or(low), right.or(high));
-            assert_eq!(sum, child.sum, "the sum of a child equals what is below it");
+            assert_eq!(sum, child.sum, "child totals must match its subtree");
             heights.push(height);
             total += sum;
         }
         assert!(
             heights.iter().all(|h| *h == heights[0]),
-            "leaves are at one depth"
+            "all leaves must be at the same depth"
         );
         (heights[0] + 1, total)
     }
 
-    /// Takes in the right part of child `at`, and splits in turn when full.
+    /// Inserts the right half of child `at`, and splits this node if it overflows.
     fn take_in(&mut self, at: usize, split: Split<Ks, V>) -> Option<Split<Ks, V>> {
         self.children[at].sum -= split.right.sum;
         if Arc::get_mut(&mut self.separators).is_none() {
-            let places = self.separators.len() + GROWTH;
-            self.separators = Arc::new(self.separators.with_room(places));
+            let capacity = self.separators.len() + GROWTH;
+            self.separators = Arc::new(self.separators.with_room(capacity));
         }
         Arc::make_mut(&mut self.separators).insert(at, split.separator.borrow());
         insert_at(&mut self.children, at + 1, split.right);
@@ -477,8 +465,8 @@ impl<Ks: Keys, V: Clone + Weigh> Inner<Ks, V> {
         })
     }
 
-    /// Drops child `at` when it became empty, joins it with a neighbour when it became small.
-    fn mend(&mut self, at: usize, spare: &mut Spare<Ks, V>) {
+    /// Removes child `at` if it is empty, or merges it with a neighbour if it is small.
+    fn mend(&mut self, at: usize, pool: &mut Spare<Ks, V>) {
         let length = self.children[at].node.len();
         if length == 0 {
             self.children.remove(at);
@@ -499,14 +487,13 @@ impl<Ks: Keys, V: Clone + Weigh> Inner<Ks, V> {
         let separator = self.separators.owned(left);
         Arc::make_mut(&mut self.separators).remove(left);
         let child = &mut self.children[left];
-        let left = spare.make_mut(&mut child.node, right.node.len());
+        let left = pool.make_mut(&mut child.node, right.node.len());
         left.append(separator.borrow(), &right.node);
         child.sum += right.sum;
     }
 }
 
-/// Where a node of `length` parts splits after an insertion at `inserted`. Ascending inserts leave
-/// full nodes behind, others halves.
+/// Splits in the middle, except after an append, so that ascending inserts leave full nodes.
 fn split_point(length: usize, inserted: usize) -> usize {
     if inserted + 1 == length {
         length - 1
@@ -515,7 +502,6 @@ fn split_point(length: usize, inserted: usize) -> usize {
     }
 }
 
-/// A list of one key.
 fn only<Ks: Keys>(key: &Ks::Key) -> Ks {
     let mut keys = Ks::default();
     keys.insert(0, key);

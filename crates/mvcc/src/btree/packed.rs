@@ -1,6 +1,6 @@
-//! Keys of bytes, many in one piece of memory.
+//! Prefix-compressed byte keys in a single buffer.
 //!
-//! What all keys of a list begin with is held once, and what follows it key by key behind it:
+//! The common prefix is stored once, followed by each key's suffix:
 //!
 //! ```text
 //! keys    pods/default/a  pods/default/bc  pods/kube/a
@@ -8,13 +8,13 @@
 //! ends                    ^           ^       ^
 //! ```
 //!
-//! Neighbours in the index of a store have most of their bytes in common, so a key takes a few bytes
-//! where it would take an allocation of its own; a search compares the common part once.
+//! Neighbouring keys usually share most of their bytes, so a key costs a few bytes instead of an allocation,
+//! and a search compares the prefix only once.
 //!
 //! Invariants:
-//! - `ends` ascend (a key may be the common part itself), and the last is the length of `bytes`;
-//! - every key begins with the first `common` bytes. That need not be all that they have in common:
-//!   it is found out anew when a list is divided.
+//! - `ends` never decreases (a suffix may be empty), and the last is the length of `bytes`;
+//! - every key starts with the first `prefix_len` bytes. This need not be the longest common prefix, which is
+//!   recomputed on a split.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -23,10 +23,10 @@ use bytes::Bytes;
 
 use super::keys::{GROWTH, Keys, insert_at};
 
-/// A leaf with more bytes of keys than this is divided, though it has few keys.
+/// A leaf splits above this many key bytes, even if it has few keys.
 const KEY_BYTES_MAX: usize = 8 * 1024;
 
-/// A key as it lies in a packed list: in two parts.
+/// A borrowed key, split into prefix and suffix.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyRef<'a> {
     common: &'a [u8],
@@ -34,7 +34,7 @@ pub struct KeyRef<'a> {
 }
 
 impl<'a> KeyRef<'a> {
-    /// A key in one part.
+    /// Wraps a contiguous key.
     pub fn whole(key: &'a [u8]) -> Self {
         KeyRef {
             common: &[],
@@ -42,7 +42,7 @@ impl<'a> KeyRef<'a> {
         }
     }
 
-    /// The two parts, one behind the other; each may be empty.
+    /// Returns the prefix and the suffix. Either may be empty.
     pub fn parts(&self) -> [&'a [u8]; 2] {
         [self.common, self.rest]
     }
@@ -53,7 +53,7 @@ impl<'a> KeyRef<'a> {
         self.common.len() + self.rest.len()
     }
 
-    /// The key in one piece, copied if it has to be.
+    /// Returns the key as one slice, copying if necessary.
     pub fn to_slice(&self) -> Cow<'a, [u8]> {
         if self.common.is_empty() {
             return Cow::Borrowed(self.rest);
@@ -61,13 +61,13 @@ impl<'a> KeyRef<'a> {
         Cow::Owned(self.parts().concat())
     }
 
-    /// The key on its own.
+    /// Copies the key.
     pub fn to_bytes(&self) -> Bytes {
         Bytes::from(self.parts().concat())
     }
 }
 
-/// Keys of bytes, ascending strictly.
+/// Strictly ascending, prefix-compressed byte keys.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Packed {
     common: u32,
@@ -76,31 +76,30 @@ pub(crate) struct Packed {
 }
 
 impl Packed {
-    /// Keys in order, each in two parts, that begin with so many bytes in common.
-    fn of<'a>(common: usize, keys: impl Iterator<Item = KeyRef<'a>> + Clone) -> Self {
+    /// All keys must share their first `prefix_len` bytes.
+    fn of<'a>(prefix_len: usize, keys: impl Iterator<Item = KeyRef<'a>> + Clone) -> Self {
         let mut first = None;
-        let (mut count, mut length) = (0, common);
+        let (mut count, mut length) = (0, prefix_len);
         for key in keys.clone() {
             first.get_or_insert(key);
             count += 1;
-            length += key.len() - common;
+            length += key.len() - prefix_len;
         }
         let mut packed = Packed {
-            common: offset(common),
+            common: offset(prefix_len),
             ends: Vec::with_capacity(count),
             bytes: Vec::with_capacity(length),
         };
         if let Some(first) = first {
-            packed.extend_from(first, 0..common);
+            packed.extend_from(first, 0..prefix_len);
         }
         for key in keys {
-            packed.extend_from(key, common..key.len());
+            packed.extend_from(key, prefix_len..key.len());
             packed.ends.push(offset(packed.bytes.len()));
         }
         packed
     }
 
-    /// Adds some bytes of a key behind all others.
     fn extend_from(&mut self, key: KeyRef<'_>, range: std::ops::Range<usize>) {
         let middle = key.common.len();
         let front = range.start.min(middle)..range.end.min(middle);
@@ -113,7 +112,7 @@ impl Packed {
         &self.bytes[..self.common as usize]
     }
 
-    /// Where the rest of a key begins; for the place behind the last, where it would.
+    /// `at` may be one past the last key.
     fn start(&self, at: usize) -> usize {
         let before = at.checked_sub(1).map(|before| self.ends[before]);
         before.unwrap_or(self.common) as usize
@@ -127,13 +126,13 @@ impl Packed {
         range.map(|at| self.at(at))
     }
 
-    /// Some neighbours, with all they have in common found out.
+    /// Copies a range of keys and recomputes their common prefix.
     fn part(&self, range: std::ops::Range<usize>) -> Self {
         if range.is_empty() {
             return Packed::default();
         }
         let (first, last) = (self.rest(range.start), self.rest(range.end - 1));
-        // Keys between two others begin with what these have in common.
+        // The keys are sorted, so all share the common prefix of the first and the last.
         let common = self.common as usize + common_length(first, last);
         Packed::of(common, self.keys(range))
     }
@@ -156,14 +155,14 @@ impl Keys for Packed {
     }
 
     fn search(&self, key: &[u8]) -> Result<usize, usize> {
-        let common = self.common();
-        let Some(rest) = key.strip_prefix(common) else {
-            return Err(if key < common { 0 } else { self.len() });
+        let prefix = self.common();
+        let Some(suffix) = key.strip_prefix(prefix) else {
+            return Err(if key < prefix { 0 } else { self.len() });
         };
         let (mut low, mut high) = (0, self.len());
         while low < high {
             let middle = low.midpoint(high);
-            match self.rest(middle).cmp(rest) {
+            match self.rest(middle).cmp(suffix) {
                 Ordering::Less => low = middle + 1,
                 Ordering::Equal => return Ok(middle),
                 Ordering::Greater => high = middle,
@@ -181,26 +180,26 @@ impl Keys for Packed {
             let common = common_length(self.common(), key);
             *self = Packed::of(common, self.keys(0..self.len()));
         }
-        let rest = &key[self.common as usize..];
-        if self.bytes.capacity() - self.bytes.len() < rest.len() {
-            self.bytes.reserve_exact(rest.len() * GROWTH);
+        let suffix = &key[self.common as usize..];
+        if self.bytes.capacity() - self.bytes.len() < suffix.len() {
+            self.bytes.reserve_exact(suffix.len() * GROWTH);
         }
         let (start, end) = (self.start(at), self.bytes.len());
-        self.bytes.extend_from_slice(rest);
+        self.bytes.extend_from_slice(suffix);
         if start < end {
-            self.bytes.copy_within(start..end, start + rest.len());
-            self.bytes[start..start + rest.len()].copy_from_slice(rest);
+            self.bytes.copy_within(start..end, start + suffix.len());
+            self.bytes[start..start + suffix.len()].copy_from_slice(suffix);
         }
         insert_at(&mut self.ends, at, offset(start));
         for end in &mut self.ends[at..] {
-            *end += offset(rest.len());
+            *end += offset(suffix.len());
         }
     }
 
     fn remove(&mut self, at: usize) {
-        let rest = self.start(at)..self.ends[at] as usize;
-        let length = offset(rest.len());
-        self.bytes.drain(rest);
+        let suffix = self.start(at)..self.ends[at] as usize;
+        let length = offset(suffix.len());
+        self.bytes.drain(suffix);
         self.ends.remove(at);
         for end in &mut self.ends[at..] {
             *end -= length;
@@ -221,11 +220,11 @@ impl Keys for Packed {
 
     fn push(&mut self, key: &[u8]) {
         if self.ends.is_empty() {
-            // What they have in common is found out once, when all are there.
+            // The prefix is computed once, in `take_exact_size`.
             self.common = 0;
             self.bytes.clear();
         }
-        assert_eq!(self.common, 0, "nothing was divided or put in between");
+        assert_eq!(self.common, 0, "push requires an uncompressed list");
         self.bytes.extend_from_slice(key);
         self.ends.push(offset(self.bytes.len()));
     }
@@ -239,7 +238,7 @@ impl Keys for Packed {
     }
 
     fn with_room(&self, _: usize) -> Self {
-        // How long those are that are to come nobody knows.
+        // The length of future keys is unknown, so nothing is reserved.
         self.clone()
     }
 
@@ -253,7 +252,7 @@ impl Keys for Packed {
 
     fn separator(&self, right: &Self) -> Vec<u8> {
         let (last, mut first) = (self.owned(self.len() - 1), right.owned(0));
-        // One byte more than both have in common sets them apart.
+        // The shortest separator is the common prefix plus one byte.
         first.truncate(common_length(&last, &first) + 1);
         first
     }
@@ -261,16 +260,14 @@ impl Keys for Packed {
 
 fn common_length(a: &[u8], b: &[u8]) -> usize {
     const STEP: usize = 16;
-    // Whole steps are compared at once.
     let steps = a.chunks_exact(STEP).zip(b.chunks_exact(STEP));
-    let begun = STEP * steps.take_while(|(a, b)| a == b).count();
-    let rests = a[begun..].iter().zip(&b[begun..]);
-    begun + rests.take_while(|(a, b)| a == b).count()
+    let matched = STEP * steps.take_while(|(a, b)| a == b).count();
+    let tails = a[matched..].iter().zip(&b[matched..]);
+    matched + tails.take_while(|(a, b)| a == b).count()
 }
 
-/// A place in the bytes of a list: some kilobytes, and a key more.
 fn offset(at: usize) -> u32 {
-    u32::try_from(at).expect("a key comes from a message, whose length is far below a u32's end")
+    u32::try_from(at).expect("the request size limit keeps key offsets within u32")
 }
 
 #[cfg(test)]
@@ -288,18 +285,18 @@ mod tests {
         })
     }
 
-    fn check(packed: &Packed, model: &[Vec<u8>], asked: &[u8]) {
+    fn check(packed: &Packed, model: &[Vec<u8>], search_key: &[u8]) {
         assert_eq!(packed.len(), model.len());
         for (at, key) in model.iter().enumerate() {
-            let held = packed.at(at);
+            let actual = packed.at(at);
             assert_eq!(
-                (held.to_bytes(), held.len()),
+                (actual.to_bytes(), actual.len()),
                 (Bytes::from(key.clone()), key.len())
             );
-            assert_eq!(&*held.to_slice(), key.as_slice());
+            assert_eq!(&*actual.to_slice(), key.as_slice());
         }
-        let found = model.binary_search_by(|key| key.as_slice().cmp(asked));
-        assert_eq!(packed.search(asked), found);
+        let found = model.binary_search_by(|key| key.as_slice().cmp(search_key));
+        assert_eq!(packed.search(search_key), found);
     }
 
     proptest! {

@@ -1,11 +1,10 @@
-//! Memory of nodes that is used again.
+//! Reuses the memory of retired tree nodes.
 //!
-//! Each batch of writes copies the nodes on its way, since the newest view still shows the old ones; one batch later
-//! that view is gone mostly, and the old ones with it. So they are kept when a copy takes their place, and when nobody
-//! else holds them any more their memory serves for copies of the next batches: a steady load of writes takes no new
-//! memory for nodes.
+//! Each write batch copies the nodes that it touches, because the latest view shares them. That view is
+//! usually gone one batch later. The pool keeps replaced nodes and reuses them once they are unshared, so a
+//! steady write load allocates no nodes.
 //!
-//! A copy gets memory that it fills but for some places, so that no leaf is larger than it has to be.
+//! Nodes are pooled by size class, so that no leaf is much larger than necessary.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,40 +13,39 @@ use super::Weigh;
 use super::keys::{GROWTH, Keys};
 use super::node::{CHILDREN_MAX, Node, ORDERED_LEAF_ROOM};
 
-/// Replaced nodes that may wait for their views; those that have waited longest are left to these.
+/// Maximum number of replaced nodes to track. Older ones are freed with their last view.
 const REPLACED_MAX: usize = 1024;
 
-/// Free nodes of one kind and size that may be kept: at most some 2 MB of an index.
+/// Maximum number of free nodes per kind and size class: about 2 MB in total for the key index.
 const FREE_MAX: usize = 256;
 
-/// Sizes of nodes: 1 place, 5 places and so on, up to what a full leaf has that was given room for one entry more.
+/// Capacities are 1, 5, 9 and so on, up to a full leaf plus one entry.
 const SIZES: usize = size_of_room(ORDERED_LEAF_ROOM + GROWTH) + 1;
 const _: () = assert!(CHILDREN_MAX < ORDERED_LEAF_ROOM);
 
-/// The places of a node of a size.
 const fn places(size: usize) -> usize {
     1 + size * GROWTH
 }
 
-/// The largest size that has no more than so many places.
-const fn size_of_room(places: usize) -> usize {
-    places.saturating_sub(1) / GROWTH
+/// The largest size class that does not exceed `capacity`.
+const fn size_of_room(capacity: usize) -> usize {
+    capacity.saturating_sub(1) / GROWTH
 }
 
-/// The smallest size that has so many places.
-const fn size_for(parts: usize) -> usize {
-    parts.saturating_sub(1).div_ceil(GROWTH)
+/// The smallest size class with at least `capacity`.
+const fn size_for(capacity: usize) -> usize {
+    capacity.saturating_sub(1).div_ceil(GROWTH)
 }
 
-/// Nodes of a tree of which the memory can be used again.
+/// A tree's reusable nodes. Allocated on first use.
 #[derive(Debug)]
 pub(super) struct Spare<Ks: Keys, V>(Option<Box<Nodes<Ks, V>>>);
 
 #[derive(Debug)]
 struct Nodes<Ks: Keys, V> {
-    /// Replaced nodes that a view may still hold, each behind its parent.
+    /// Replaced nodes that a view may still share. Parents precede their children.
     replaced: VecDeque<Arc<Node<Ks, V>>>,
-    /// Empty nodes that nobody else holds, by their size.
+    /// Empty, unshared nodes by size class.
     free_leaves: [Vec<Arc<Node<Ks, V>>>; SIZES],
     free_inner: [Vec<Arc<Node<Ks, V>>>; SIZES],
 }
@@ -59,7 +57,7 @@ impl<Ks: Keys, V> Default for Spare<Ks, V> {
 }
 
 impl<Ks: Keys, V> Clone for Spare<Ks, V> {
-    /// A clone of a tree is a snapshot that nobody writes: it has nothing to spare.
+    /// Clones of a tree are read-only snapshots and need no pool.
     fn clone(&self) -> Self {
         Spare(None)
     }
@@ -76,8 +74,8 @@ impl<Ks: Keys, V> Default for Nodes<Ks, V> {
 }
 
 impl<Ks: Keys, V: Clone + Weigh> Spare<Ks, V> {
-    /// Empties replaced nodes that nobody else holds any more, when this is the first write since a snapshot: then
-    /// snapshots before that have gone, and nodes will be replaced.
+    /// Reclaims unshared nodes on the first write after a snapshot, when older snapshots are probably gone
+    /// and new copies are needed.
     pub(super) fn reclaim_after_snapshot(&mut self, root: &Arc<Node<Ks, V>>) {
         if let Some(nodes) = &mut self.0
             && Arc::strong_count(root) > 1
@@ -86,14 +84,14 @@ impl<Ks: Keys, V: Clone + Weigh> Spare<Ks, V> {
         }
     }
 
-    /// The node, replaced by a copy with room for some parts more unless nobody else holds it.
+    /// Like `Arc::make_mut`. A copy gets capacity for `additional` more entries.
     pub(super) fn make_mut<'a>(
         &mut self,
         node: &'a mut Arc<Node<Ks, V>>,
-        more: usize,
+        additional: usize,
     ) -> &'a mut Node<Ks, V> {
         if Arc::get_mut(node).is_none() {
-            let copy = self.copy(node, more);
+            let copy = self.copy(node, additional);
             let replaced = std::mem::replace(node, copy);
             if V::REUSES_NODES {
                 self.0.get_or_insert_default().keep(replaced);
@@ -102,8 +100,8 @@ impl<Ks: Keys, V: Clone + Weigh> Spare<Ks, V> {
         Arc::get_mut(node).expect("a copy is not shared yet")
     }
 
-    fn copy(&mut self, node: &Node<Ks, V>, more: usize) -> Arc<Node<Ks, V>> {
-        let size = size_for(node.parts_of_copy(more));
+    fn copy(&mut self, node: &Node<Ks, V>, additional: usize) -> Arc<Node<Ks, V>> {
+        let size = size_for(node.parts_of_copy(additional));
         let free = self
             .0
             .as_mut()
@@ -111,7 +109,7 @@ impl<Ks: Keys, V: Clone + Weigh> Spare<Ks, V> {
         let Some(mut free) = free else {
             return Arc::new(node.copy_with_room(places(size)));
         };
-        let memory = Arc::get_mut(&mut free).expect("nobody else holds a free node");
+        let memory = Arc::get_mut(&mut free).expect("free nodes are not shared");
         memory.fill_with(node);
         free
     }
@@ -125,15 +123,15 @@ impl<Ks: Keys, V: Clone + Weigh> Nodes<Ks, V> {
         self.replaced.push_back(replaced);
     }
 
-    /// Empties replaced nodes up to the first that somebody holds: what is behind it was replaced later.
+    /// Stops at the first node that is still shared, since all later ones were replaced after it.
     fn reclaim(&mut self) {
         while let Some(front) = self.replaced.front_mut()
             && let Some(node) = Arc::get_mut(front)
         {
-            // This also lets go of the children, which come behind it.
+            // This also releases the children, which come later in the queue.
             node.clear();
             let size = size_of_room(node.places());
-            let node = self.replaced.pop_front().expect("it has a front");
+            let node = self.replaced.pop_front().expect("queue is not empty");
             let free = self.free(&node, size);
             if free.len() < FREE_MAX {
                 free.push(node);
@@ -141,7 +139,6 @@ impl<Ks: Keys, V: Clone + Weigh> Nodes<Ks, V> {
         }
     }
 
-    /// The free nodes of the kind of `node` and of a size.
     fn free(&mut self, node: &Node<Ks, V>, size: usize) -> &mut Vec<Arc<Node<Ks, V>>> {
         let free = match node {
             Node::Leaf(_) => &mut self.free_leaves,

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// Heavy only when even, so that weights differ from entries and change with the value.
+/// Only even values have weight, so the weight differs from the count and changes on updates.
 #[derive(Clone, Debug, PartialEq)]
 struct Value<const IN_ORDER: bool = false>(u32);
 
@@ -24,7 +24,7 @@ enum Step {
     Update(u16, u32),
     Remove(u16),
     Snapshot,
-    /// Drops the oldest snapshot; what only it held is used again.
+    /// Drops the oldest snapshot, so that its nodes can be reused.
     Drop,
 }
 
@@ -152,7 +152,7 @@ fn ascending_inserts_fill_the_leaves() {
 }
 
 thread_local! {
-    static COMPARED: Cell<usize> = const { Cell::new(0) };
+    static COMPARISONS: Cell<usize> = const { Cell::new(0) };
 }
 
 /// A key that counts how often it is compared.
@@ -161,7 +161,7 @@ struct Counted(u32);
 
 impl Ord for Counted {
     fn cmp(&self, other: &Self) -> Ordering {
-        COMPARED.with(|compared| compared.set(compared.get() + 1));
+        COMPARISONS.with(|compared| compared.set(compared.get() + 1));
         self.0.cmp(&other.0)
     }
 }
@@ -188,20 +188,19 @@ fn a_range_is_found_and_counted_in_logarithmic_time() {
             tree.insert(&Counted(key), Value(1));
         }
         let (low, high) = (Counted(keys / 7), Counted(keys / 7 * 6));
-        COMPARED.set(0);
+        COMPARISONS.set(0);
         let mut sum = tree.sum_before(Bound::Excluded(&high));
         sum -= tree.sum_before(Bound::Excluded(&low));
         assert_eq!(sum.entries, i64::from(high.0 - low.0));
         let page = tree.ascend(Bound::Included(&low)).take(500);
         assert_eq!(page.last().map(|(key, _)| key.0), Some(low.0 + 499));
-        // Three ways down, and a node is searched by halving.
-        let most = 3 * (keys.ilog2() as usize + 12);
-        let compared = COMPARED.get();
-        assert!(compared <= most, "{compared} comparisons among {keys} keys");
+        // Three descents, with a binary search in each node.
+        let limit = 3 * (keys.ilog2() as usize + 12);
+        let compared = COMPARISONS.get();
+        assert!(compared <= limit, "{compared} comparisons among {keys} keys");
     }
 }
 
-/// How many nodes of `new` are not nodes of `old`.
 fn fresh_nodes(old: &Tree<Vec<u16>, Value>, new: &Tree<Vec<u16>, Value>) -> usize {
     fn collect(node: &Arc<Node<Vec<u16>, Value>>, into: &mut Vec<usize>) {
         into.push(Arc::as_ptr(node) as usize);
@@ -234,7 +233,7 @@ fn a_batch_copies_a_node_once() {
     assert_eq!(fresh_nodes(&snapshot, &tree), 3);
 }
 
-/// A key of few or of thousands of bytes, so that leaves are divided for their bytes too.
+/// Includes very long keys, so that leaves also split on the byte limit.
 fn byte_key() -> impl Strategy<Value = Vec<u8>> {
     let front = prop_oneof![4 => Just(0usize), 4 => Just(5), 1 => Just(3000)];
     (front, 0..6u8, 0..40u8).prop_map(|(front, a, b)| {
@@ -255,10 +254,10 @@ fn check_bytes(tree: &Tree<Packed, Value>, model: &BTreeMap<Vec<u8>, Value>) {
         .map(|(key, value)| (key.clone(), value))
         .collect();
     assert_eq!(up, expected);
-    for (place, (key, value)) in model.iter().enumerate() {
+    for (index, (key, value)) in model.iter().enumerate() {
         assert_eq!(tree.get(key.as_slice()), Some(value));
         let before = tree.sum_before(Bound::Excluded(key.as_slice()));
-        assert_eq!(before.entries, place as i64);
+        assert_eq!(before.entries, index as i64);
     }
 }
 

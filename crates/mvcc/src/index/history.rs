@@ -1,27 +1,24 @@
 //! The changes of one key.
 //!
-//! etcd calls the stretch from the first put of a key to its delete a *generation*. Here the
-//! changes of all generations lie in one ordered list: a tombstone ends a generation, the put after
-//! it begins the next, and each change carries its create revision and version. What the key was at
-//! revision R is the newest change at or below R; a tombstone there means that it did not exist.
+//! etcd calls the span from a key's first put to its delete a *generation*. Here all generations form one
+//! ordered list, and each change carries its create revision and version. The key's state at revision R is
+//! the newest change at or below R; a tombstone means that it did not exist.
 //!
 //! Example: `put@2 put@5 delete@7 put@9` are the generations `{2, 5, 7t}` and `{9}`. At 6 the key
 //! is what 5 wrote, at 8 it is absent. A compaction at 7 leaves `{7t}` and `{9}`, at 8 only `{9}`.
 //!
-//! Most keys have one change: it lies in the leaf of the index itself, in 32 bytes. A few changes lie
-//! together in one array, which a new change replaces by a longer one: one allocation, and nothing
-//! that a view still shows is touched. The newest of them mostly follow from the one before: the same pair written again.
-//! They lie in the leaf, behind the reference to the array, as what is new of them (a [`Tail`]). So an array is replaced
-//! only by every third change.
+//! There are three representations:
+//! - Most keys have one change, stored inline in the index leaf in 32 bytes.
+//! - A few changes are stored in an immutable array. Up to two plain overwrites follow inline as deltas (a
+//!   [`Tail`]), so only every third change replaces the array.
+//! - Longer histories use a [`Chunk`] with spare capacity, so most writes to a hot key do not allocate.
 //!
-//! More lie in a [`Chunk`], which has room for those to come: most writes of a hot key allocate nothing. When the largest
-//! chunk is full, it goes into a tree and the next one begins. So a key written a million times between two
-//! compactions costs no more per write than any other.
+//! Full chunks of the largest size move into a tree, so writes stay cheap even after a million changes.
 //!
 //! Invariants, checked by [`History::check`]:
-//! - changes ascend, from chunk to chunk and in each of them;
-//! - no chunk and no array is empty;
-//! - one change lies in an array without a tail only when it does not fit the short form.
+//! - changes ascend within and across chunks;
+//! - no chunk or array is empty;
+//! - a single change is stored in an array only if it does not fit inline.
 
 mod chunk;
 
@@ -34,39 +31,38 @@ use crate::btree::{Tree, Weigh};
 use crate::{Change, Revision};
 use chunk::{Chunk, Held, Piece};
 
-/// An array of so many changes is not replaced by a longer one.
+/// An array of this length is converted to chunks instead of growing.
 const FEW_CHANGES: usize = 16;
 
-/// A compaction that leaves no more changes of a key gives them an array of their own.
+/// A chunk is converted to an array when compaction leaves at most this many changes.
 const FEW_LEFT: usize = 6;
 
-/// The changes that a tail may have.
 const TAIL_CHANGES: usize = 2;
 
-/// What a history takes in a leaf.
+/// Size of a history in an index leaf.
 const HISTORY_BYTES: usize = 32;
 const _: () = assert!(size_of::<History>() == HISTORY_BYTES);
 
 /// All kept changes of one key; never empty.
 #[derive(Clone, Debug)]
 pub(crate) enum History {
-    /// One change whose numbers are as small as they nearly always are.
+    /// A single change whose numbers fit these narrow fields, as they nearly always do.
     One {
         main: i64,
         lease: LeaseId,
-        /// How far the create revision is below `main`; 0 for a tombstone.
+        /// `main` minus the create revision; 0 for a tombstone.
         back: u32,
         /// 0 marks a tombstone.
         version: u32,
         stored_bytes: u32,
         sub: u16,
     },
-    /// Some changes and a tail, ascending.
+    /// An array of changes, followed by inline deltas.
     Few(Arc<[Change]>, Tail),
-    /// More than were few once.
+    /// A history that has outgrown the array.
     Many {
-        /// All but the newest chunk; `None` for none. Each is at the place of the oldest change that it had: it loses
-        /// its oldest changes without moving.
+        /// All chunks but the newest. Each is keyed by its original first revision, so dropping its oldest
+        /// changes does not move it.
         older: Option<Arc<Older>>,
         /// The newest chunk.
         piece: Arc<Piece>,
@@ -84,18 +80,16 @@ impl Weigh for Chunk {
     }
 }
 
-/// Changes of which each writes the pair before it again: the same incarnation and lease, the next version, the only
-/// one of its store revision or the first.
+/// Delta-encoded overwrites: same generation and lease, next version, sub revision 0.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Tail {
-    /// How far each revision is above the one before.
+    /// Each revision minus the previous one.
     steps: [u32; TAIL_CHANGES],
-    /// 0 where there is no change; it is never 0 in one.
+    /// 0 marks an unused slot.
     stored_bytes: [u16; TAIL_CHANGES],
 }
 
 impl Tail {
-    /// The changes behind `base`, ascending.
     fn behind(self, base: Change) -> impl Iterator<Item = Change> {
         let rows = self.steps.into_iter().zip(self.stored_bytes);
         let rows = rows.take_while(|(_, stored_bytes)| *stored_bytes != 0);
@@ -110,18 +104,18 @@ impl Tail {
         self.behind(base).last().unwrap_or(base)
     }
 
-    /// The newest of these changes and `base` at or below a place.
+    /// The newest change at or below `at`, including `base`.
     fn floor(self, base: Change, at: Revision) -> Option<Change> {
         let all = std::iter::once(base).chain(self.behind(base));
         all.take_while(|change| change.mod_revision() <= at).last()
     }
 
-    /// The changes behind `base` and one more, in an array of which so many count.
+    /// Returns the changes after `base` followed by `change`, as an array and its used length.
     fn and(self, base: Change, change: Change) -> ([Change; TAIL_CHANGES + 1], usize) {
         let mut all = [change; TAIL_CHANGES + 1];
         let mut count = 1;
-        for (place, held) in self.behind(base).enumerate() {
-            all[place] = held;
+        for (index, expanded) in self.behind(base).enumerate() {
+            all[index] = expanded;
             count += 1;
         }
         (all, count)
@@ -129,25 +123,24 @@ impl Tail {
 
     fn check(self) {
         let is_filled = self.stored_bytes.is_sorted_by(|a, b| *a != 0 || *b == 0);
-        assert!(is_filled, "a tail has no gap");
+        assert!(is_filled, "inline deltas must be contiguous");
     }
 
-    /// These and one more; `None` when there is no room or the change does not follow from `newest`.
+    /// Returns `None` if all slots are used or `change` is not a plain overwrite of `newest`.
     fn with(mut self, newest: &Change, change: &Change) -> Option<Self> {
-        let place = self.stored_bytes.iter().position(|bytes| *bytes == 0)?;
+        let slot = self.stored_bytes.iter().position(|bytes| *bytes == 0)?;
         let step = change.mod_revision().main - newest.mod_revision().main;
         let (step, stored_bytes) = (u32::try_from(step), u16::try_from(change.stored_bytes()));
-        (self.steps[place], self.stored_bytes[place]) = (step.ok()?, stored_bytes.ok()?);
-        let written = written_again(newest, self.steps[place], self.stored_bytes[place]);
+        (self.steps[slot], self.stored_bytes[slot]) = (step.ok()?, stored_bytes.ok()?);
+        let written = written_again(newest, self.steps[slot], self.stored_bytes[slot]);
         let follows = written == *change && !newest.is_tombstone();
-        (follows && self.stored_bytes[place] != 0).then_some(self)
+        (follows && self.stored_bytes[slot] != 0).then_some(self)
     }
 }
 
-/// The next write of a pair, so many revisions later.
-fn written_again(before: &Change, step: u32, stored_bytes: u16) -> Change {
+fn written_again(before: &Change, revision_delta: u32, stored_bytes: u16) -> Change {
     Change::new(
-        Revision::start_of(before.mod_revision().main + i64::from(step)),
+        Revision::start_of(before.mod_revision().main + i64::from(revision_delta)),
         before.create_revision(),
         before.version() + 1,
         before.lease(),
@@ -155,52 +148,48 @@ fn written_again(before: &Change, step: u32, stored_bytes: u16) -> Change {
     )
 }
 
-/// Takes the dead at the front out of some chunks.
 fn forget_older(
     chunks: &mut Older,
-    dies: impl Fn(&Change) -> bool,
-    forgotten: &mut impl FnMut(&Change),
+    is_dead: impl Fn(&Change) -> bool,
+    on_removed: &mut impl FnMut(&Change),
 ) {
-    while let Some((place, mut chunk)) = first_of(chunks) {
-        let Chunk { piece, held } = &mut chunk;
-        let dead = piece.count_while(*held, &dies);
-        let changes = piece.changes(*held).take(dead);
-        changes.for_each(|change| forgotten(&change));
-        if dead == held.len() {
-            chunks.remove(&place);
+    while let Some((first_revision, mut chunk)) = first_of(chunks) {
+        let Chunk { piece: buffer, held: slots } = &mut chunk;
+        let dead = buffer.count_while(*slots, &is_dead);
+        let changes = buffer.changes(*slots).take(dead);
+        changes.for_each(|change| on_removed(&change));
+        if dead == slots.len() {
+            chunks.remove(&first_revision);
             continue;
         }
         if dead > 0 {
-            *held = held.without_first(dead);
-            chunks.insert(&place, chunk);
+            *slots = slots.without_first(dead);
+            chunks.insert(&first_revision, chunk);
         }
         return;
     }
 }
 
 fn first_of(chunks: &Older) -> Option<(Revision, Chunk)> {
-    let (place, chunk) = chunks.ascend(Bound::Unbounded).next()?;
-    Some((*place, chunk.clone()))
+    let (revision, chunk) = chunks.ascend(Bound::Unbounded).next()?;
+    Some((*revision, chunk.clone()))
 }
 
-/// The last of some changes.
 fn last(changes: &[Change]) -> Change {
     *changes.last().expect("a list of changes is not empty")
 }
 
-/// The newest of some changes at or below a place.
 fn floor(changes: &[Change], at: Revision) -> Option<Change> {
     let after = changes.partition_point(|change| change.mod_revision() <= at);
-    after.checked_sub(1).map(|place| changes[place])
+    after.checked_sub(1).map(|index| changes[index])
 }
 
 impl History {
-    /// A key with one change.
     pub(crate) fn new(change: Change) -> Self {
         History::short(&change).unwrap_or_else(|| History::few(Arc::from([change])))
     }
 
-    /// The short form of one change; `None` when a number is too large for it.
+    /// Returns `None` if a number is too large for the inline form.
     fn short(change: &Change) -> Option<Self> {
         let at = change.mod_revision();
         let back = match change.version() {
@@ -220,7 +209,7 @@ impl History {
         })
     }
 
-    /// Some changes, ascending and not more than are few; `None` of none.
+    /// `changes` must ascend and fit in an array. Returns `None` if it is empty.
     fn of(changes: &[Change]) -> Option<Self> {
         match changes {
             [] => None,
@@ -233,14 +222,14 @@ impl History {
         History::Few(changes, Tail::default())
     }
 
-    /// Some changes, ascending and not none, in as many chunks as they need.
+    /// `changes` must ascend and not be empty.
     fn many(mut changes: impl Iterator<Item = Change>) -> Self {
-        let first = changes.next().expect("many are not none");
-        let Chunk { piece, held } = Chunk::with_room(first, 1);
+        let first = changes.next().expect("a history has at least one change");
+        let Chunk { piece: buffer, held: slots } = Chunk::with_room(first, 1);
         let older = None;
-        let mut many = History::Many { older, piece, held };
-        changes.for_each(|change| many.push(change));
-        many
+        let mut history = History::Many { older, piece: buffer, held: slots };
+        changes.for_each(|change| history.push(change));
+        history
     }
 
     /// The newest change, maybe a tombstone.
@@ -265,11 +254,10 @@ impl History {
                 Change::new(at, create, i64::from(*version), *lease, *stored_bytes)
             }
             History::Few(changes, tail) => tail.newest(last(changes)),
-            History::Many { piece, held, .. } => piece.newest(*held),
+            History::Many { piece: buffer, held: slots, .. } => buffer.newest(*slots),
         }
     }
 
-    /// Whether the newest change is a delete.
     pub(crate) fn ends_with_tombstone(&self) -> bool {
         match self {
             History::One { version, .. } => *version == 0,
@@ -277,7 +265,7 @@ impl History {
         }
     }
 
-    /// The newest change at or below a place in history, maybe a tombstone.
+    /// The newest change at or below `at`, which may be a tombstone.
     pub(crate) fn floor(&self, at: Revision) -> Option<Change> {
         match self {
             History::One { .. } => Some(self.newest()).filter(|one| one.mod_revision() <= at),
@@ -285,21 +273,19 @@ impl History {
                 let newer = tail.floor(last(changes), at);
                 newer.or_else(|| floor(changes, at))
             }
-            // Only when all of the newest are younger, an older one is asked for.
-            History::Many { older, piece, held } => piece.floor(*held, at).or_else(|| {
+            History::Many { older, piece: buffer, held: slots } => buffer.floor(*slots, at).or_else(|| {
                 let (_, chunk) = older.as_deref()?.floor(&at)?;
                 chunk.piece.floor(chunk.held, at)
             }),
         }
     }
 
-    /// Whether the change at a place is held.
     pub(crate) fn contains(&self, at: Revision) -> bool {
         self.floor(at)
             .is_some_and(|change| change.mod_revision() == at)
     }
 
-    /// The pair a read sees at a store revision.
+    /// The change visible at `revision`, or `None` if the key did not exist.
     pub(crate) fn live_at(&self, revision: i64) -> Option<Change> {
         if let History::One { main, version, .. } = self {
             return (*main <= revision && *version != 0).then(|| self.newest());
@@ -320,12 +306,11 @@ impl History {
             && (!is_tombstone || at.main == compacted)
     }
 
-    /// Adds a change after all others.
     pub(crate) fn push(&mut self, change: Change) {
         let newest = self.newest();
         assert!(
             change.mod_revision() > newest.mod_revision(),
-            "history grows at its end"
+            "changes must be appended in revision order"
         );
         match self {
             History::One { .. } => {
@@ -344,70 +329,70 @@ impl History {
                 let all = changes.iter().chain(newer).copied();
                 let length = changes.len() + count;
                 *self = match Chunk::of(all.clone(), length) {
-                    Some(Chunk { piece, held }) => {
+                    Some(Chunk { piece: buffer, held: slots }) => {
                         let older = None;
-                        History::Many { older, piece, held }
+                        History::Many { older, piece: buffer, held: slots }
                     }
-                    // A chunk for each that does not follow would be larger than an array.
+                    // One chunk per change that cannot be delta-encoded would be larger than an array.
                     None if changes.len() < FEW_CHANGES => History::few(all.collect()),
                     None => History::many(all),
                 };
             }
-            History::Many { older, piece, held } => {
-                if let Some(longer) = piece.push(*held, &change) {
-                    *held = longer;
+            History::Many { older, piece: buffer, held: slots } => {
+                if let Some(longer) = buffer.push(*slots, &change) {
+                    *slots = longer;
                     return;
                 }
-                let is_full = piece.is_full(*held);
-                let grown = is_full.then(|| piece.grown(*held)).flatten();
+                let is_full = buffer.is_full(*slots);
+                let grown = is_full.then(|| buffer.grown(*slots)).flatten();
                 if let Some(grown) = grown {
-                    (*piece, *held) = (grown.piece, grown.held);
+                    (*buffer, *slots) = (grown.piece, grown.held);
                     return self.push(change);
                 }
-                // What does not follow from those before it may do so time and again.
+                // If this change could not be delta-encoded, the next may not be either, so start small.
                 let next = Chunk::with_room(change, if is_full { usize::MAX } else { 1 });
                 let before = Chunk {
-                    piece: std::mem::replace(piece, next.piece),
-                    held: std::mem::replace(held, next.held),
+                    piece: std::mem::replace(buffer, next.piece),
+                    held: std::mem::replace(slots, next.held),
                 };
-                let place = before.piece.oldest(before.held).mod_revision();
-                Arc::make_mut(older.get_or_insert_default()).insert(&place, before);
+                let first_revision = before.piece.oldest(before.held).mod_revision();
+                Arc::make_mut(older.get_or_insert_default()).insert(&first_revision, before);
             }
         }
     }
 
-    /// Forgets every change before a place, and with `itself` the one there too; calls `forgotten`
-    /// with each. Returns whether another is left; if not, the key must go.
+    /// Removes the changes before `at`, or through `at` if `inclusive`. Returns `false` if none remain, in
+    /// which case the caller must remove the key.
     pub(crate) fn forget(
         &mut self,
         at: Revision,
-        itself: bool,
-        mut forgotten: impl FnMut(&Change),
+        inclusive: bool,
+        mut on_removed: impl FnMut(&Change),
     ) -> bool {
-        let dies = |change: &Change| {
-            let place = change.mod_revision();
-            place < at || (itself && place == at)
+        let is_dead = |change: &Change| {
+            let revision = change.mod_revision();
+            revision < at || (inclusive && revision == at)
         };
-        if let History::Many { older, piece, held } = self {
+        if let History::Many { older, piece: buffer, held } = self {
             if let Some(chunks) = older {
                 let chunks = Arc::make_mut(chunks);
-                forget_older(chunks, dies, &mut forgotten);
+                forget_older(chunks, is_dead, &mut on_removed);
                 if !chunks.is_empty() {
                     return true;
                 }
                 *older = None;
             }
-            let dead = piece.count_while(*held, dies);
+            let dead = buffer.count_while(*held, is_dead);
             if held.len() - dead > FEW_LEFT {
-                let changes = piece.changes(*held).take(dead);
-                changes.for_each(|change| forgotten(&change));
+                let changes = buffer.changes(*held).take(dead);
+                changes.for_each(|change| on_removed(&change));
                 *held = held.without_first(dead);
                 return true;
             }
         }
         let held = self.changes();
-        let dead = held.partition_point(dies);
-        held[..dead].iter().for_each(&mut forgotten);
+        let dead = held.partition_point(is_dead);
+        held[..dead].iter().for_each(&mut on_removed);
         let left = History::of(&held[dead..]);
         let is_left = left.is_some();
         left.into_iter().for_each(|left| *self = left);
@@ -422,48 +407,47 @@ impl History {
                 let newer = tail.behind(last(changes));
                 changes.iter().copied().chain(newer).collect()
             }
-            History::Many { older, piece, held } => {
+            History::Many { older, piece: buffer, held: slots } => {
                 let older = older.iter();
                 let chunks = older.flat_map(|chunks| chunks.ascend(Bound::Unbounded));
                 let older = chunks.flat_map(|(_, chunk)| chunk.piece.changes(chunk.held));
-                older.chain(piece.changes(*held)).collect()
+                older.chain(buffer.changes(*slots)).collect()
             }
         }
     }
 
-    /// Panics when an invariant does not hold.
     pub(crate) fn check(&self) {
         let changes = self.changes();
-        let place = |change: &Change| change.mod_revision();
+        let revision = |change: &Change| change.mod_revision();
         assert!(
-            changes.is_sorted_by(|a, b| place(a) < place(b)),
+            changes.is_sorted_by(|a, b| revision(a) < revision(b)),
             "changes ascend"
         );
         match self {
             History::One { .. } => {}
-            History::Few(few, tail) => {
+            History::Few(array, tail) => {
                 assert!(
-                    changes.len() > 1 || History::short(&few[0]).is_none(),
-                    "one change is short if it can be"
+                    changes.len() > 1 || History::short(&array[0]).is_none(),
+                    "a single change must be inline if it fits"
                 );
                 assert!(
-                    few.len() <= FEW_CHANGES + TAIL_CHANGES,
-                    "few changes are few"
+                    array.len() <= FEW_CHANGES + TAIL_CHANGES,
+                    "change array is too long"
                 );
                 tail.check();
             }
-            History::Many { older, held, .. } => {
-                assert!(held.len() > 0, "there is a newest change");
+            History::Many { older, held: slots, .. } => {
+                assert!(slots.len() > 0, "the newest chunk must not be empty");
                 let Some(chunks) = older else {
                     return;
                 };
                 chunks.check_invariants();
-                assert!(!chunks.is_empty(), "what is older is not nothing");
-                for (place_in_tree, chunk) in chunks.ascend(Bound::Unbounded) {
+                assert!(!chunks.is_empty(), "the tree of older chunks must not be empty");
+                for (tree_key, chunk) in chunks.ascend(Bound::Unbounded) {
                     assert!(chunk.held.len() > 0, "no chunk is empty");
                     let oldest = chunk.piece.oldest(chunk.held);
-                    let is_where_it_began = *place_in_tree <= place(&oldest);
-                    assert!(is_where_it_began, "a chunk is where it began");
+                    let is_key_valid = *tree_key <= revision(&oldest);
+                    assert!(is_key_valid, "chunk key must not exceed its oldest revision");
                 }
             }
         }

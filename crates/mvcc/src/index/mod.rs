@@ -19,7 +19,7 @@ pub(crate) struct KeyIndex {
     keys: Tree<Packed, History>,
 }
 
-/// Makes an index of keys that come in order.
+/// Builds an index from sorted keys.
 pub(crate) type IndexLoader = Loader<Packed, History>;
 
 impl Weigh for History {
@@ -29,72 +29,65 @@ impl Weigh for History {
 }
 
 impl KeyIndex {
-    /// The index of all keys that were given to a loader.
     pub(crate) fn of_loaded(loader: IndexLoader) -> Self {
         KeyIndex {
             keys: loader.finish(),
         }
     }
 
-    /// The history of a key.
     pub(crate) fn history(&self, key: &[u8]) -> Option<&History> {
         self.keys.get(key)
     }
 
-    /// Whether a record of the log still exists in a store compacted at `compacted`. A record of
-    /// which the index knows nothing was removed by a compaction before.
+    /// A record that is missing from the index was removed by an earlier compaction.
     pub(crate) fn keeps(&self, record: &Record, compacted: i64) -> bool {
         self.keeps_outlined(record.mod_revision(), &record.outline(), compacted)
     }
 
-    /// The same for a record of which no more is known.
     pub(crate) fn keeps_outlined(
         &self,
         at: Revision,
-        outline: &Outline<'_>,
+        summary: &Outline<'_>,
         compacted: i64,
     ) -> bool {
-        let kept = |history: &History| history.keeps(at, outline.is_tombstone, compacted);
-        at.main > compacted || self.history(outline.key).is_some_and(kept)
+        let kept = |history: &History| history.keeps(at, summary.is_tombstone, compacted);
+        at.main > compacted || self.history(summary.key).is_some_and(kept)
     }
 
-    /// Whether a change of a key has not been forgotten.
     pub(crate) fn contains(&self, key: &[u8], at: Revision) -> bool {
         self.history(key)
             .is_some_and(|history| history.contains(at))
     }
 
-    /// The pair a read sees at a store revision.
+    /// The change visible at `revision`, or `None` if the key did not exist.
     pub(crate) fn live_at(&self, key: &[u8], revision: i64) -> Option<Change> {
         self.keys.get(key)?.live_at(revision)
     }
 
-    /// Adds the newest change of a key that has a history.
+    /// The key must already be in the index.
     pub(crate) fn push(&mut self, key: &[u8], change: Change) {
         let pushed = self.keys.update(key, |history| history.push(change));
-        assert!(pushed.is_some(), "a key with a history is in the index");
+        assert!(pushed.is_some(), "key must already be in the index");
     }
 
-    /// Adds the first change of a key.
     pub(crate) fn insert(&mut self, key: &[u8], change: Change) {
         let before = self.keys.insert(key, History::new(change));
-        assert!(before.is_none(), "a first change has no history before it");
+        assert!(before.is_none(), "key must not be in the index yet");
     }
 
-    /// Forgets every change of a key before a place, and with `itself` the one there too; the key
-    /// goes with its last change. Calls `forgotten` with each.
+    /// Removes a key's changes before `at`, or through `at` if `inclusive`. Removes the key if none remain.
     pub(crate) fn forget(
         &mut self,
         key: &[u8],
         at: Revision,
-        itself: bool,
-        forgotten: impl FnMut(&Change),
+        inclusive: bool,
+        on_removed: impl FnMut(&Change),
     ) {
-        // Most changes that a compaction visits have nothing before them: no node is copied then.
+        // Usually there is nothing to remove. Check first, to avoid copying nodes.
         let Some(history) = self.history(key) else {
             return;
         };
-        let oldest_dies = if itself {
+        let oldest_dies = if inclusive {
             history.floor(at).is_some()
         } else {
             let before = Revision {
@@ -108,24 +101,22 @@ impl KeyIndex {
         }
         let left = self
             .keys
-            .update(key, |history| history.forget(at, itself, forgotten));
+            .update(key, |history| history.forget(at, inclusive, on_removed));
         if left == Some(false) {
             self.keys.remove(key);
         }
     }
 
-    /// Keys of an interval with their histories, keys ascending.
     pub(crate) fn ascend<'a>(
         &'a self,
         interval: &'a Interval,
     ) -> impl Iterator<Item = (KeyRef<'a>, &'a History)> + use<'a> {
-        // To count them once takes less than to compare each with the end.
+        // Counting once is cheaper than comparing each key with the end.
         self.keys
             .ascend(Bound::Included(interval.start.as_ref()))
             .take(self.count_known(interval) as usize)
     }
 
-    /// Keys of an interval with their histories, keys descending.
     pub(crate) fn descend<'a>(
         &'a self,
         interval: &'a Interval,
@@ -135,22 +126,20 @@ impl KeyIndex {
             .take(self.count_known(interval) as usize)
     }
 
-    /// Keys of an interval that are live now.
+    /// Counts the keys in an interval that currently exist.
     pub(crate) fn count_live(&self, interval: &Interval) -> i64 {
         self.between(interval, |sum| sum.weight)
     }
 
-    /// Keys of an interval that have any history left.
     pub(crate) fn count_known(&self, interval: &Interval) -> i64 {
         self.between(interval, |sum| sum.entries)
     }
 
-    /// Keys that have any history left.
     pub(crate) fn known(&self) -> i64 {
         self.keys.sum().entries
     }
 
-    fn between(&self, interval: &Interval, part: fn(crate::btree::Sum) -> i64) -> i64 {
+    fn between(&self, interval: &Interval, select: fn(crate::btree::Sum) -> i64) -> i64 {
         if interval.is_empty() {
             return 0;
         }
@@ -158,7 +147,7 @@ impl KeyIndex {
         sum -= self
             .keys
             .sum_before(Bound::Excluded(interval.start.as_ref()));
-        part(sum)
+        select(sum)
     }
 
     /// All keys with their histories.
@@ -166,7 +155,6 @@ impl KeyIndex {
         self.keys.ascend(Bound::Unbounded)
     }
 
-    /// Panics when an invariant of the tree or of a history does not hold.
     pub(crate) fn check_tree(&self) {
         self.keys.check_invariants();
         self.iter().for_each(|(_, history)| history.check());

@@ -7,13 +7,13 @@ use crate::{Interval, Revision, View};
 
 /// Number of pairs of an interval at a readable revision.
 ///
-/// At the newest revision the index knows the number. At an older one, as when a client lists page
-/// by page while others write, it is corrected by the keys that changed since; only when there are
-/// more changes than keys in the interval, the keys are visited.
+/// The index has the count at the newest revision. For an older one, as in a paginated list during writes,
+/// that count is adjusted by the changes since. The interval is scanned only if it has fewer keys than there
+/// are such changes.
 ///
 /// # Errors
 ///
-/// [`Damage`] when a change since an older revision lies in a file that is damaged.
+/// [`Damage`] if a segment is corrupt.
 pub(super) fn count(view: &View, interval: &Interval, revision: i64) -> Result<i64, Damage> {
     if interval.end == End::Single {
         let live = view.index.live_at(&interval.start, revision);
@@ -32,8 +32,8 @@ pub(super) fn count(view: &View, interval: &Interval, revision: i64) -> Result<i
     Ok(live.count() as i64)
 }
 
-/// Goes back from the newest number. All changes above a readable revision are in the log, and
-/// each key is looked at once: at its newest change.
+/// Starts from the current count. The log has all changes above a readable revision, and each key is
+/// considered once, at its newest change.
 fn count_back(view: &View, interval: &Interval, revision: i64) -> Result<i64, Damage> {
     let mut count = view.index.count_live(interval);
     for change in view.log.from(Revision::start_of(revision + 1)) {

@@ -1,15 +1,14 @@
-//! Answering a range request.
+//! Range request evaluation.
 //!
-//! The order of evaluation is etcd's, because it can be seen: pairs are fetched in key order,
-//! filtered by revision, sorted, cut to the limit, and stripped of their values last. `count` is
-//! the number of pairs in the whole interval, whatever limit and filters leave of it.
+//! The order of evaluation is observable and follows etcd: fetch in key order, filter by revision, sort,
+//! apply the limit, strip values. `count` covers the whole interval regardless of limit and filters.
 //!
-//! A limit ends the fetch early only where the result is already in the asked order; otherwise the
-//! whole interval takes part. One exception is etcd's own: a target other than the key with no
-//! sort order sorts ascending, but only the first limit + 1 pairs in key order take part.
+//! A limit stops the fetch early only if the pairs are already in the requested order. The exception is an
+//! etcd quirk: a sort target other than the key, with no sort order, sorts only the first limit + 1 pairs,
+//! ascending.
 //!
-//! All of that but an order by value is done on index entries; only the pairs that are returned are
-//! read, and none when the client asks for keys only.
+//! Everything except sorting by value uses only the index. Records are read only for the returned pairs, and
+//! not at all for `keys_only`.
 //!
 //! Source: etcd v3.7.1, `server/etcdserver/txn/range.go` (`executeRange`).
 
@@ -45,12 +44,12 @@ impl Reader for View {
     }
 }
 
-/// Answers a request whose fields were validated: a key, known sort numbers (unknown ones count as
-/// none). Permission and linearizability are the caller's.
+/// Evaluates a validated request. Unknown sort values count as the default. The caller handles permissions
+/// and linearizability.
 ///
 /// # Errors
 ///
-/// [`ReadError`] when the asked revision is compacted or in the future, or a file is damaged.
+/// [`ReadError`] if the revision is compacted or in the future, or a segment is corrupt.
 pub fn execute<R: Reader + ?Sized>(
     reader: &R,
     request: &RangeRequest,
@@ -58,16 +57,16 @@ pub fn execute<R: Reader + ?Sized>(
     Ok(read(reader.view(), request, usize::MAX)?.0)
 }
 
-/// Why a range with a limit on its bytes has no reply.
+/// Reasons a size-limited range fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum RangeError {
     /// The revision cannot be read, or a file is damaged.
     #[error(transparent)]
     Read(#[from] ReadError),
     /// The pairs are larger than the limit.
-    #[error("the pairs take {bytes} bytes")]
+    #[error("range response of {bytes} bytes exceeds the size limit")]
     TooLarge {
-        /// Length of all pairs to return, as encoded.
+        /// Encoded size of the pairs.
         bytes: usize,
     },
 }
@@ -83,7 +82,7 @@ impl View {
         Ok(count(self, interval, revision)?)
     }
 
-    /// Answers a range request; see [`execute`].
+    /// Evaluates a range request; see [`execute`].
     ///
     /// # Errors
     ///
@@ -92,8 +91,8 @@ impl View {
         execute(self, request)
     }
 
-    /// Answers a range request unless the pairs to return take more than `bytes_max` bytes as encoded.
-    /// The index knows the lengths, so hardly more than `bytes_max` is read before a refusal.
+    /// Like [`View::range`], but fails if the encoded pairs exceed `bytes_max`. The index has their sizes, so
+    /// little more than `bytes_max` is read before failing.
     ///
     /// # Errors
     ///
@@ -111,7 +110,7 @@ impl View {
     }
 }
 
-/// The reply, without its pairs when they take more than `bytes_max`, and how much they take.
+/// Returns the reply and the size of its pairs. The pairs are omitted if they exceed `bytes_max`.
 fn read(
     view: &View,
     request: &RangeRequest,
@@ -144,32 +143,28 @@ fn read(
     Ok((reply, bytes))
 }
 
-/// What a plan found.
 struct Fetched {
-    /// The pairs to return; none when they take too many bytes.
+    /// Empty if the byte limit was exceeded.
     records: Few<Record>,
-    /// Pairs that took part.
+    /// Number of pairs fetched before applying the limit.
     fetched: usize,
-    /// Length of the pairs to return, as far as they are read from files.
+    /// Encoded size of the pairs to return. Pairs built from the index alone are not counted.
     bytes: usize,
 }
 
-/// A key with the pair that a read sees there.
+/// A key and the change visible at the read revision.
 type Found<'a> = (KeyRef<'a>, Change);
 
-/// What of each pair the client gets.
+/// The fields of each pair that the response includes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Content {
-    /// Everything.
     Full,
-    /// Everything but the value.
     WithoutValue,
     /// Key, revisions and version, as if read from the index alone.
     KeyOnly,
 }
 
 impl Content {
-    /// A pair as the client gets it.
     fn record(self, view: &View, (key, change): &Found<'_>) -> Result<Record, Damage> {
         match self {
             Content::Full => view.log.read(change),
@@ -178,7 +173,7 @@ impl Content {
         }
     }
 
-    /// Bytes that a pair takes in a reply, where the value is in it; else it is not counted.
+    /// A pair's size in the response; 0 if values are omitted.
     fn bytes(self, change: &Change) -> usize {
         match self {
             Content::Full => field_bytes(change.stored_bytes() as usize),
@@ -186,7 +181,6 @@ impl Content {
         }
     }
 
-    /// Pairs as the client gets them.
     fn records(self, view: &View, found: &[Found<'_>]) -> Result<Few<Record>, Damage> {
         found.iter().map(|found| self.record(view, found)).collect()
     }
@@ -198,12 +192,12 @@ struct Plan<'a> {
     target: SortTarget,
     descending: bool,
     filtered: bool,
-    /// Most pairs to return; `usize::MAX` for no limit.
+    /// `usize::MAX` for no limit.
     limit: usize,
-    /// Most pairs to fetch; `usize::MAX` for all.
+    /// Maximum number of pairs to fetch; `usize::MAX` for all.
     fetch_max: usize,
     content: Content,
-    /// Pairs that take more bytes are not read.
+    /// Reading stops once the pairs exceed this size.
     bytes_max: usize,
 }
 
@@ -216,7 +210,7 @@ impl<'a> Plan<'a> {
             Ok(0) | Err(_) => usize::MAX,
             Ok(limit) => limit,
         };
-        // With a filter, fetched means passed by it.
+        // Only pairs that pass the filter count as fetched.
         let ends_early = target == SortTarget::Key || (order == SortOrder::None && !filtered);
         let fetch_max = if ends_early {
             limit.saturating_add(1)
@@ -225,7 +219,7 @@ impl<'a> Plan<'a> {
         };
         let content = match (request.keys_only, target) {
             (false, _) => Content::Full,
-            // Sorting by value reads the pairs, and then their lease is known.
+            // etcd reads whole pairs to sort by value, so the lease is included.
             (true, SortTarget::Value) => Content::WithoutValue,
             (true, _) => Content::KeyOnly,
         };
@@ -276,7 +270,7 @@ impl<'a> Plan<'a> {
         })
     }
 
-    /// They come in the order asked for, so none has to be kept for later.
+    /// The index yields the requested order, so no buffering is needed.
     fn read_in_order(
         &self,
         view: &View,
@@ -304,32 +298,32 @@ impl<'a> Plan<'a> {
         })
     }
 
-    /// Gives the pairs that take part in the order of their keys, as many as are to be fetched.
+    /// Visits up to `fetch_max` matching pairs in key order.
     fn fetch<'v>(
         &self,
         view: &'v View,
         interval: &'v Interval,
         revision: i64,
-        take: impl FnMut(Found<'v>) -> Result<(), Damage>,
+        visit: impl FnMut(Found<'v>) -> Result<(), Damage>,
     ) -> Result<(), Damage> {
         let keep = |(_, change): &Found<'_>| !self.filtered || self.passes(change);
         if interval.end == End::Single {
             let key: &[u8] = &interval.start;
             let change = view.index.live_at(key, revision);
             let found = change.map(|change| (KeyRef::whole(key), change));
-            return found.filter(keep).into_iter().try_for_each(take);
+            return found.filter(keep).into_iter().try_for_each(visit);
         }
         let live =
             |(key, history): (KeyRef<'v>, &'v History)| Some((key, history.live_at(revision)?));
         if self.target == SortTarget::Key && self.descending {
             let live = view.index.descend(interval).filter_map(live);
-            return live.filter(keep).take(self.fetch_max).try_for_each(take);
+            return live.filter(keep).take(self.fetch_max).try_for_each(visit);
         }
         let live = view.index.ascend(interval).filter_map(live);
-        live.filter(keep).take(self.fetch_max).try_for_each(take)
+        live.filter(keep).take(self.fetch_max).try_for_each(visit)
     }
 
-    /// Whether a pair passes the revision filters; 0 turns one off.
+    /// A bound of 0 disables its filter.
     fn passes(&self, change: &Change) -> bool {
         let (modified, created) = (change.mod_revision().main, change.create_revision());
         let at_least = |min, revision| min == 0 || revision >= min;
@@ -340,10 +334,10 @@ impl<'a> Plan<'a> {
             && at_most(self.request.max_create_revision, created)
     }
 
-    /// Sorts what was fetched in key order; equal pairs keep that order.
+    /// The sort is stable, so ties stay in key order.
     fn sort(&self, found: &mut [Found<'_>]) {
         let by: fn(&Change) -> i64 = match self.target {
-            // Fetched in this order, either way; an order by value needs the values.
+            // Keys are already sorted, and values are handled by `sorted_by_value`.
             SortTarget::Key | SortTarget::Value => return,
             SortTarget::Version => Change::version,
             SortTarget::Create => Change::create_revision,
@@ -356,7 +350,7 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// The pairs to return in the order of their values; equal ones keep the order of the keys.
+    /// Sorts by value and applies the limit. Ties stay in key order.
     fn sorted_by_value(&self, view: &View, found: &[Found<'_>]) -> Result<Few<Record>, Damage> {
         let mut pairs = Vec::with_capacity(found.len());
         for (key, change) in found {

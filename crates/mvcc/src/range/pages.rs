@@ -1,8 +1,7 @@
 //! A range in chunks, for RangeStream.
 //!
-//! All chunks come from one view, so the revision is pinned by the first. The number of keys in a
-//! chunk follows its size: it doubles while chunks stay below half of the target and halves when
-//! one exceeds twice the target.
+//! All chunks come from one view and therefore one revision. The number of keys per chunk doubles while
+//! chunks are below half the target size, and halves when one exceeds twice the target.
 //!
 //! Source: etcd v3.7.1, `server/etcdserver/v3_server.go` (`RangeStream`).
 
@@ -17,19 +16,19 @@ use crate::btree::KeyRef;
 use crate::interval::End;
 use crate::{Few, Interval, ReadError, Record, View};
 
-/// Most keys in the first chunk.
+/// Maximum number of keys in the first chunk.
 pub const STREAM_FIRST_CHUNK_KEYS: usize = 10;
 
 /// A request that cannot be streamed. The texts are etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum StreamError {
-    /// The order asked for is not that of the keys.
+    /// The requested order is not ascending by key.
     #[error("RangeStream does not support custom sort orders")]
     SortOrder,
     /// The request filters by revision.
     #[error("RangeStream does not support revision filters")]
     RevisionFilter,
-    /// The asked revision cannot be read.
+    /// The requested revision cannot be read.
     #[error(transparent)]
     Read(#[from] ReadError),
 }
@@ -39,19 +38,18 @@ pub enum StreamError {
 pub struct Page {
     /// The chunk. `more` and `count` are set in the last one only.
     pub reply: RangeReply,
-    /// Whether the stream ends with it; that message alone carries a header.
+    /// Whether this is the last message. Only that one carries a header.
     pub last: bool,
 }
 
-/// The chunks of one request, read when asked for.
+/// Lazily reads the chunks of one request.
 #[derive(Debug)]
 pub struct Pages {
     view: View,
     revision: i64,
     interval: Interval,
-    /// The part of the interval that is still to read.
     rest: Option<Interval>,
-    /// Pairs that the limit of the request still allows; `usize::MAX` for no limit.
+    /// `usize::MAX` for no limit.
     left: usize,
     chunk_keys: usize,
     chunk_bytes_target: usize,
@@ -94,7 +92,7 @@ impl Pages {
         })
     }
 
-    /// At most so many pairs of the rest, and one more when there is.
+    /// Reads at most `keys` pairs, and checks whether more follow.
     fn chunk(&self, rest: &Interval, keys: usize) -> Result<Chunk, Damage> {
         let live = self.view.index.ascend(rest).filter_map(|(key, history)| {
             let change = history.live_at(self.revision)?;
@@ -148,17 +146,14 @@ impl Pages {
     }
 }
 
-/// Some pairs of a stream.
 struct Chunk {
     records: Few<Record>,
-    /// Whether others follow.
     more: bool,
-    /// Where they begin.
     rest: Option<Interval>,
 }
 
 impl Iterator for Pages {
-    /// A stream ends with damage: what was sent stays right, and the process has to stop.
+    /// Corruption ends the stream. Pages already sent are valid, but the process must stop.
     type Item = Result<Page, Damage>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -167,13 +162,13 @@ impl Iterator for Pages {
     }
 }
 
-/// The part of an interval behind a key: its next possible key is the key and a zero byte.
+/// The smallest key after `key` is `key` plus a zero byte.
 fn after(key: KeyRef<'_>, interval: &Interval) -> Interval {
     let mut start = BytesMut::with_capacity(key.len() + 1);
     key.parts().iter().for_each(|part| start.put_slice(part));
     start.put_u8(0);
     let end = match &interval.end {
-        // A single key is never followed by another; the empty interval says so.
+        // Nothing follows a single key, so use an empty interval.
         End::Single => End::Before(Bytes::new()),
         other => other.clone(),
     };

@@ -1,4 +1,4 @@
-//! The result of a range and its bytes.
+//! Range results and their encoding.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_proto::etcdserverpb::{RangeResponse, ResponseHeader};
@@ -14,18 +14,18 @@ mod field {
     pub(super) const COUNT: u32 = 4;
 }
 
-/// Bytes that the tag of a field above takes: all numbers are below 16.
+/// All field numbers are below 16, so tags take one byte.
 const TAG_BYTES: usize = 1;
 
-/// Bytes after which a piece of a reply is full. A pair of more is a piece of its own.
+/// Target size of a response chunk. A larger pair becomes a chunk of its own.
 const PIECE_BYTES: usize = 32 << 10;
 
 /// The result of a range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RangeReply {
-    /// The pairs to return, in the order asked for, and without what was not asked for.
+    /// The pairs, in the requested order and with only the requested fields.
     pub records: Few<Record>,
-    /// Whether the limit cut pairs off.
+    /// Whether the limit truncated the result.
     pub more: bool,
     /// Number of pairs in the whole interval.
     pub count: i64,
@@ -56,15 +56,15 @@ impl RangeReply {
         header + pairs.sum::<usize>() + more + count
     }
 
-    /// The `RangeResponse` bytes. `header` are the bytes of its `ResponseHeader`; `None` leaves the
-    /// field out. The bytes of the pairs are copied, never encoded again.
+    /// Encodes a `RangeResponse`. `header` is an encoded `ResponseHeader`. The pairs are copied, not
+    /// re-encoded.
     pub fn encode(&self, header: Option<&[u8]>) -> Bytes {
         let mut out = BytesMut::with_capacity(self.encoded_len(header));
         self.encode_into(header, &mut out);
         out.freeze()
     }
 
-    /// Appends what [`RangeReply::encode`] returns.
+    /// Like [`RangeReply::encode`], but appends to `out`.
     pub fn encode_into(&self, header: Option<&[u8]>, out: &mut impl BufMut) {
         if let Some(header) = header {
             put_header(header, out);
@@ -76,15 +76,15 @@ impl RangeReply {
         put_end(self.more, self.count, out);
     }
 
-    /// What [`RangeReply::encode`] returns, in pieces that are made when they are asked for: a long
-    /// reply that is sent slowly takes the memory of one of them. Large pairs are not copied.
+    /// Like [`RangeReply::encode`], but lazily and in chunks, so a large response to a slow client needs
+    /// memory for only one chunk. Large pairs are not copied.
     pub fn into_pieces(self, header: Option<&[u8]>) -> ReplyPieces {
-        let mut begun = BytesMut::new();
+        let mut buffer = BytesMut::new();
         if let Some(header) = header {
-            put_header(header, &mut begun);
+            put_header(header, &mut buffer);
         }
         ReplyPieces {
-            begun,
+            begun: buffer,
             large: None,
             records: self.records.into_vec().into_iter(),
             end: Some((self.more, self.count)),
@@ -103,15 +103,14 @@ impl RangeReply {
     }
 }
 
-/// A reply that is encoded piece by piece; see [`RangeReply::into_pieces`].
+/// Encodes a response chunk by chunk; see [`RangeReply::into_pieces`].
 #[derive(Debug)]
 pub struct ReplyPieces {
-    /// The piece that is being made.
     begun: BytesMut,
-    /// The pair whose front was the end of the last piece.
+    /// A large pair whose tag and length ended the previous chunk.
     large: Option<Bytes>,
     records: std::vec::IntoIter<Record>,
-    /// Whether there are more pairs, and how many there are, until that is written.
+    /// `more` and `count`, until they are written.
     end: Option<(bool, i64)>,
 }
 
@@ -146,7 +145,6 @@ fn put_header(header: &[u8], out: &mut impl BufMut) {
     out.put_slice(header);
 }
 
-/// What stands before the bytes of a pair.
 fn put_front(record: &Record, out: &mut impl BufMut) {
     encode_key(field::KVS, WireType::LengthDelimited, out);
     encode_varint(record.encoded().len() as u64, out);
@@ -163,7 +161,7 @@ fn put_end(more: bool, count: i64, out: &mut impl BufMut) {
     }
 }
 
-/// Length of a field of so many bytes.
+/// Size of a length-delimited field, including tag and length.
 pub(super) fn field_bytes(length: usize) -> usize {
     TAG_BYTES + encoded_len_varint(length as u64) + length
 }

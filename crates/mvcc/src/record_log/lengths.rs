@@ -1,8 +1,7 @@
-//! How long the records are, with as few looks at them as possible.
+//! Determines record lengths while reading as few records as possible.
 //!
-//! To look at a record of a file costs a miss of the caches. It can be left out for a stretch of changes that free
-//! nothing: these are no deletions, which free themselves, and all that stands before such a pair in its file has a
-//! fixed length. So the tables of the file, which lie close together, tell how long the pair is.
+//! Reading a record from a segment costs a cache miss. A block of changes that free no bytes contains no
+//! tombstones and has fixed-size frame headers, so its lengths follow from the segment's tables.
 
 use kvorum_storage::segment::Damage;
 
@@ -10,23 +9,22 @@ use super::run::{Checksums, OutlineIter, Records, Sealed};
 use crate::Revision;
 use crate::record::Outline;
 
-/// What is known of a record of which the length is asked.
 #[derive(Debug)]
 pub(crate) enum Glance<'a> {
-    /// A record above the compacted revision, no tombstone, of so many stored bytes.
+    /// The stored length of a put above the compacted revision.
     Pair(usize),
-    /// Any other had to be looked at, without a comparison with its checksum.
+    /// Any other record. Its checksum is not verified.
     Outline(Revision, Outline<'a>),
 }
 
-/// The glances at one run, ascending.
+/// Yields a length or summary for each record of a run, in order.
 #[derive(Debug)]
 pub(super) struct GlanceIter<'a> {
     outlines: OutlineIter<'a>,
     compacted: i64,
-    /// The end of the changes that the tables were asked about.
+    /// The row after the current block.
     asked_until: usize,
-    /// Whether these free nothing and are not compacted.
+    /// Whether the current block frees nothing and is above the compacted revision.
     tables_tell: bool,
 }
 
@@ -39,16 +37,15 @@ impl<'a> GlanceIter<'a> {
         Self::of(OutlineIter::of_records(records), compacted)
     }
 
-    fn of(outlines: OutlineIter<'a>, compacted: i64) -> Self {
+    fn of(summaries: OutlineIter<'a>, compacted: i64) -> Self {
         GlanceIter {
-            outlines,
+            outlines: summaries,
             compacted,
             asked_until: 0,
             tables_tell: false,
         }
     }
 
-    /// The length of the next pair if the tables tell it.
     fn told(&mut self) -> Option<Result<usize, Damage>> {
         let OutlineIter::File { segment, row, .. } = &mut self.outlines else {
             return None;
@@ -72,10 +69,10 @@ impl<'a> Iterator for GlanceIter<'a> {
     type Item = Result<Glance<'a>, Damage>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if let Some(told) = self.told() {
-            return Some(told.map(Glance::Pair));
+        if let Some(length) = self.told() {
+            return Some(length.map(Glance::Pair));
         }
-        let outline = self.outlines.next()?;
-        Some(outline.map(|(at, outline)| Glance::Outline(at, outline)))
+        let summary = self.outlines.next()?;
+        Some(summary.map(|(at, summary)| Glance::Outline(at, summary)))
     }
 }

@@ -1,17 +1,15 @@
 //! The history of the store: every kept record in revision order.
 //!
-//! Watch catch-up, hashes and snapshots read it from a place on; everything else asks for the
-//! record at the revision of an index entry. The history is a row of *runs*. Only the last, the
-//! active one, grows; it lies in memory. When it is large enough it is *sealed*: it is written as
-//! a segment file, and from then on its records are read from the mapped file. What has not been
-//! written yet stays in memory, so readers never wait for a disk.
+//! The log is a sequence of *runs*. Only the last, the active run, grows. When it is large enough it is
+//! *sealed* and written as a segment, and its records are then read from the mapped file. A run stays in
+//! memory until it is written, so readers never wait for that write.
 //!
-//! A record may be here although no compaction left it over: it goes when the copier replaces its
-//! segment. Whether a record exists is for the index to say.
+//! Compacted records stay here until their segment is merged. Only the index knows whether a record still
+//! exists.
 //!
 //! Invariants:
-//! - runs do not overlap and ascend; a store revision lies in one run;
-//! - the record of every index entry is in the run that its revision belongs to.
+//! - runs ascend without overlap, and no store revision spans two runs;
+//! - every index entry has its record in the run that covers its revision.
 
 mod lengths;
 mod run;
@@ -28,8 +26,8 @@ use lengths::GlanceIter;
 use run::{Checksums, OutlineIter, RunIter, Sealed};
 pub(crate) use run::{Records, RunRecords, entry};
 
-/// What files have taken the place of. To drop it frees the memory, if no view holds it any more: that
-/// takes milliseconds, which the writer's thread should not spend.
+/// Runs that a segment has replaced. Dropping them can take milliseconds, so it should happen off the
+/// writer's thread.
 #[derive(Debug)]
 pub struct Freed(#[expect(dead_code, reason = "it is only dropped")] Vec<Sealed>);
 
@@ -41,7 +39,7 @@ pub(crate) struct RecordLog {
 }
 
 impl RecordLog {
-    /// A history that lies in segment files, in order, with an empty active run.
+    /// `segments` must be in revision order.
     pub(crate) fn of_segments(segments: Vec<Segment>) -> Self {
         RecordLog {
             sealed: Arc::new(segments.into_iter().map(Sealed::of_segment).collect()),
@@ -49,7 +47,7 @@ impl RecordLog {
         }
     }
 
-    /// Adds the newest record. `frees_bytes`: what a compaction that passes it will free.
+    /// `frees_bytes` is the size that a compaction past this record will free.
     pub(crate) fn append(&mut self, record: Record, frees_bytes: u64) {
         let revision = record.mod_revision();
         assert!(
@@ -65,7 +63,6 @@ impl RecordLog {
         );
     }
 
-    /// Takes a record of the active run out.
     pub(crate) fn remove_active(&mut self, at: Revision) -> Option<Record> {
         self.active.remove(&at).map(|logged| logged.record)
     }
@@ -74,7 +71,7 @@ impl RecordLog {
     ///
     /// # Errors
     ///
-    /// [`Damage`] when the file that holds it is damaged.
+    /// [`Damage`] if its segment is corrupt.
     pub(crate) fn read(&self, change: &Change) -> Result<Record, Damage> {
         let at = change.mod_revision();
         match self.sealed.get(self.run_at(at)) {
@@ -83,7 +80,7 @@ impl RecordLog {
         }
     }
 
-    /// Records from a place in history on, ascending. After damage nothing more comes of its run.
+    /// Iterates over the records at or after `start`.
     pub(crate) fn from(
         &self,
         start: Revision,
@@ -94,7 +91,6 @@ impl RecordLog {
             .chain(RunIter::of_records(&self.active, start))
     }
 
-    /// Place and outline of every record, ascending.
     pub(crate) fn outlines(
         &self,
     ) -> impl Iterator<Item = Result<(Revision, Outline<'_>), Damage>> + '_ {
@@ -103,7 +99,7 @@ impl RecordLog {
         sealed.chain(OutlineIter::of_records(&self.active))
     }
 
-    /// What is to be known of every record to tell how long it is, ascending, in a store compacted at `compacted`.
+    /// Yields each record's length, or its summary where the segment's tables are not enough.
     pub(crate) fn glances(
         &self,
         compacted: i64,
@@ -121,32 +117,31 @@ impl RecordLog {
         sealed + run::count_from(&self.active, start)
     }
 
-    /// Bytes that records of these store revisions free.
+    /// Bytes freed by compacting past the records with these revisions.
     ///
     /// # Errors
     ///
-    /// [`Damage`] when a file that had to be read is damaged.
-    pub(crate) fn frees_bytes(&self, mains: RangeInclusive<i64>) -> Result<u64, Damage> {
-        let start = Revision::start_of(*mains.start());
-        let mut sum = run::frees_bytes(&self.active, mains.clone());
+    /// [`Damage`] if a segment is corrupt.
+    pub(crate) fn frees_bytes(&self, revisions: RangeInclusive<i64>) -> Result<u64, Damage> {
+        let start = Revision::start_of(*revisions.start());
+        let mut sum = run::frees_bytes(&self.active, revisions.clone());
         for sealed in &self.sealed[self.run_at(start)..] {
-            sum += sealed.frees_bytes(mains.clone())?;
+            sum += sealed.frees_bytes(revisions.clone())?;
         }
         Ok(sum)
     }
 
-    /// The place of the newest record.
     pub(crate) fn last(&self) -> Option<Revision> {
         let active = self.active.last().map(|(revision, _)| *revision);
         active.or_else(|| self.sealed.last().map(|sealed| sealed.last))
     }
 
-    /// The segment that holds the record at a place; `None` when it is in the active run.
+    /// Returns `None` for the active run.
     pub(crate) fn segment_of(&self, at: Revision) -> Option<SegmentId> {
         self.sealed.get(self.run_at(at)).map(|sealed| sealed.id)
     }
 
-    /// The written segment that a walk from a place on reads first; `None` when it is not written.
+    /// The first segment that a scan from `start` reads, or `None` if that run is still in memory.
     pub(crate) fn segment_from(&self, start: Revision) -> Option<&Segment> {
         match &self.sealed.get(self.run_at(start))?.held {
             RunRecords::Memory(_) => None,
@@ -154,16 +149,15 @@ impl RecordLog {
         }
     }
 
-    /// Whether the active run is empty.
     pub(crate) fn is_active_empty(&self) -> bool {
         self.active.is_empty()
     }
 
-    /// Ends the active run, which is not empty. Its records become segment `id`.
+    /// The active run must not be empty. Its records become segment `id`.
     pub(crate) fn seal(&mut self, id: SegmentId) -> Records {
         let last = self
             .last()
-            .expect("an active run that is sealed has a record");
+            .expect("cannot seal an empty run");
         let records = std::mem::take(&mut self.active);
         Arc::make_mut(&mut self.sealed).push(Sealed {
             last,
@@ -173,15 +167,14 @@ impl RecordLog {
         records
     }
 
-    /// A segment file takes the place of the runs it was made of. They are neighbours, and at
-    /// least one; `segment` is `None` when nothing of them was needed. Returns those runs.
+    /// Replaces one or more adjacent runs with their segment, which is `None` if no record survived.
     pub(crate) fn replace(&mut self, sources: &[SegmentId], segment: Option<Segment>) -> Freed {
         let runs = Arc::make_mut(&mut self.sealed);
         let start = runs.iter().position(|run| Some(&run.id) == sources.first());
-        let start = start.expect("what is replaced is there");
+        let start = start.expect("replaced run must exist");
         let replaced = start..start + sources.len();
         let ids: Vec<SegmentId> = runs[replaced.clone()].iter().map(|run| run.id).collect();
-        assert_eq!(ids, sources, "neighbours are replaced");
+        assert_eq!(ids, sources, "replaced runs must be adjacent");
         let freed = runs.splice(replaced, segment.map(Sealed::of_segment));
         Freed(freed.collect())
     }
@@ -201,12 +194,11 @@ impl RecordLog {
         sealed.chain(active)
     }
 
-    /// Where in the list of sealed runs a place lies; their number when in the active run.
+    /// Returns `sealed.len()` for the active run.
     fn run_at(&self, at: Revision) -> usize {
         self.sealed.partition_point(|sealed| sealed.last < at)
     }
 
-    /// Panics when an invariant does not hold.
     pub(crate) fn check(&self) {
         self.active.check_invariants();
         let mut end = None;
@@ -214,11 +206,11 @@ impl RecordLog {
             if let RunRecords::Memory(records) = &sealed.held {
                 records.check_invariants();
                 let last = records.last().map(|(revision, _)| *revision);
-                assert_eq!(last, Some(sealed.last), "a run knows its last record");
+                assert_eq!(last, Some(sealed.last), "wrong last revision for run");
             }
             assert!(
                 end < Some(sealed.first().main),
-                "a store revision lies in one run"
+                "a revision must not span two runs"
             );
             assert!(sealed.first() <= sealed.last, "a sealed run is not empty");
             end = Some(sealed.last.main);

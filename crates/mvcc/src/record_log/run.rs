@@ -1,4 +1,4 @@
-//! One stretch of the history, wherever it lies.
+//! A run: consecutive records, in memory or in a segment.
 
 use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
@@ -9,11 +9,10 @@ use crate::btree::{Iter, Tree, Weigh};
 use crate::record::Outline;
 use crate::{Record, Revision};
 
-/// A record with what it took the place of.
 #[derive(Clone, Debug)]
 pub(crate) struct Logged {
     pub(super) record: Record,
-    /// Logical bytes that die when this revision is compacted.
+    /// Logical bytes freed when this revision is compacted.
     pub(super) frees_bytes: u64,
 }
 
@@ -28,10 +27,10 @@ impl Weigh for Logged {
 /// Records in memory, ascending by revision.
 pub(crate) type Records = Tree<Vec<Revision>, Logged>;
 
-/// A sealed run: no record comes to it any more.
+/// A run that accepts no more records.
 #[derive(Clone, Debug)]
 pub(crate) struct Sealed {
-    /// The place of its last record.
+    /// The revision of the last record.
     pub(super) last: Revision,
     pub(super) id: SegmentId,
     pub(super) held: RunRecords,
@@ -65,7 +64,7 @@ impl Sealed {
         }
     }
 
-    /// The record at a place that the index names, which is therefore there.
+    /// `at` must come from the index.
     pub(super) fn read(&self, at: Revision) -> Result<Record, Damage> {
         match &self.held {
             RunRecords::Memory(records) => Ok(read(records, at)),
@@ -78,7 +77,6 @@ impl Sealed {
         }
     }
 
-    /// Records from a place on.
     pub(super) fn from(&self, start: Revision) -> RunIter<'_> {
         match &self.held {
             RunRecords::Memory(records) => RunIter::of_records(records, start),
@@ -90,7 +88,6 @@ impl Sealed {
         }
     }
 
-    /// Number of records from a place on.
     pub(super) fn count_from(&self, start: Revision) -> i64 {
         match &self.held {
             RunRecords::Memory(records) => count_from(records, start),
@@ -100,19 +97,18 @@ impl Sealed {
         }
     }
 
-    /// Bytes that records of these store revisions free.
-    pub(super) fn frees_bytes(&self, mains: RangeInclusive<i64>) -> Result<u64, Damage> {
+    pub(super) fn frees_bytes(&self, revisions: RangeInclusive<i64>) -> Result<u64, Damage> {
         match &self.held {
-            RunRecords::Memory(records) => Ok(frees_bytes(records, mains)),
-            RunRecords::File(segment) => segment.frees_bytes(mains),
+            RunRecords::Memory(records) => Ok(frees_bytes(records, revisions)),
+            RunRecords::File(segment) => segment.frees_bytes(revisions),
         }
     }
 }
 
-/// The record at a place that the index names.
+/// `at` must come from the index.
 pub(super) fn read(records: &Records, at: Revision) -> Record {
     let logged = records.get(&at);
-    let logged = logged.expect("what the index names is in memory or in a sealed run");
+    let logged = logged.expect("every indexed change has a record");
     logged.record.clone()
 }
 
@@ -120,8 +116,8 @@ pub(super) fn count_from(records: &Records, start: Revision) -> i64 {
     records.sum().entries - records.sum_before(Bound::Excluded(&start)).entries
 }
 
-pub(super) fn frees_bytes(records: &Records, mains: RangeInclusive<i64>) -> u64 {
-    let (first, last) = mains.into_inner();
+pub(super) fn frees_bytes(records: &Records, revisions: RangeInclusive<i64>) -> u64 {
+    let (first, last) = revisions.into_inner();
     let mut sum = records.sum_before(Bound::Included(&Revision::end_of(last)));
     sum -= records.sum_before(Bound::Excluded(&Revision::start_of(first)));
     sum.weight as u64
@@ -132,7 +128,7 @@ fn decode(segment: &Segment, stored: Stored) -> Result<Record, Damage> {
     Record::decode(at, stored.encoded).ok_or_else(|| malformed(segment, at))
 }
 
-/// The bytes at a place carry a right checksum and cannot be what we write.
+/// For a record with a valid checksum but invalid contents.
 fn malformed(segment: &Segment, at: Revision) -> Damage {
     Damage {
         segment: segment.id(),
@@ -144,7 +140,6 @@ fn malformed(segment: &Segment, at: Revision) -> Damage {
     }
 }
 
-/// The entry of a segment file for a record.
 pub(crate) fn entry(logged: &Logged) -> Entry<'_> {
     let record = &logged.record;
     let change = record.change();
@@ -160,15 +155,14 @@ pub(crate) fn entry(logged: &Logged) -> Entry<'_> {
     }
 }
 
-/// Whether records in files are compared with their checksums.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Checksums {
     Compared,
-    /// For what is found out to be wrong later if it is.
+    /// For callers that detect corruption in a later pass.
     Ignored,
 }
 
-/// The outlines of the records of one run, ascending.
+/// Summaries of one run's records, in order.
 #[derive(Debug)]
 pub(super) enum OutlineIter<'a> {
     Memory(Iter<'a, Vec<Revision>, Logged>),

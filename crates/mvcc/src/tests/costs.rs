@@ -1,15 +1,15 @@
-//! What reads cost, counted in entries of the index that they look at.
+//! The cost of reads, measured in index entries visited.
 
 use bytes::Bytes;
 use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_proto::ids::LeaseId;
 
-use crate::btree::GIVEN_OUT;
+use crate::btree::ENTRIES_YIELDED;
 use crate::{Store, View};
 
 const KEYS: usize = 20_000;
 const PAGE: usize = 500;
-/// The first and the last one of a walk, and one that shows whether there are more.
+/// Both ends of a scan, plus one entry to detect whether more follow.
 const BESIDE_THE_PAGE: usize = 3;
 
 fn key(number: usize) -> Bytes {
@@ -22,11 +22,11 @@ fn put(store: &mut Store, number: usize) {
     txn.finish();
 }
 
-/// Pairs and count of a range, and how many entries it took.
+/// Returns the number of pairs, the count and the number of entries visited.
 fn run(view: &View, request: &RangeRequest) -> (usize, i64, usize) {
-    GIVEN_OUT.set(0);
+    ENTRIES_YIELDED.set(0);
     let reply = view.range(request).expect("readable");
-    (reply.records.len(), reply.count, GIVEN_OUT.get())
+    (reply.records.len(), reply.count, ENTRIES_YIELDED.get())
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn a_page_costs_its_length_and_a_count_nothing_however_much_there_is() {
         keys_only: true,
         ..page.clone()
     };
-    let last_first = RangeRequest {
+    let descending = RangeRequest {
         sort_order: 2,
         ..page.clone()
     };
@@ -62,21 +62,21 @@ fn a_page_costs_its_length_and_a_count_nothing_however_much_there_is() {
         };
         let view = store.view();
         let count = (KEYS - from + more) as i64;
-        let (pairs, counted, looked_at) = run(&view, &at(&count_only));
+        let (pairs, counted, visited) = run(&view, &at(&count_only));
         assert_eq!((pairs, counted), (0, count));
-        // An older count is corrected by what was written since.
+        // A count at an older revision visits the changes since then.
         let written_since = if revision == 0 { 0 } else { 50 + 1 };
         assert!(
-            looked_at <= written_since,
-            "{looked_at} entries for a count"
+            visited <= written_since,
+            "{visited} entries for a count"
         );
-        for request in [&page, &keys_only, &last_first] {
-            let (pairs, counted, looked_at) = run(&view, &at(request));
+        for request in [&page, &keys_only, &descending] {
+            let (pairs, counted, visited) = run(&view, &at(request));
             assert_eq!((pairs, counted), (PAGE, count));
             assert!(
-                // From the end, what is newer than the revision has to be passed.
+                // A descending scan must skip the keys created after the revision.
                 looked_at <= PAGE + BESIDE_THE_PAGE + 2 * written_since,
-                "{looked_at} entries for a page of {PAGE}"
+                "{visited} entries for a page of {PAGE}"
             );
         }
     }

@@ -1,4 +1,4 @@
-//! What does the store's jobs in tests: files in memory, and what survives a crash.
+//! Runs the store's jobs against in-memory files, and simulates crashes.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,10 +7,9 @@ use kvorum_storage::segment::{MergeStep, Segment, SegmentId};
 
 use crate::{SegmentImage, Store, StoreImage, StoreJob};
 
-/// Bytes of budget for a step of an image: few, so that images take many steps.
+/// Small, so that encoding a segment takes many steps.
 const STEP_BYTES: usize = 100;
 
-/// Files, jobs that wait, and checkpoints.
 #[derive(Debug, Default)]
 pub(super) struct Disk {
     pub(super) files: BTreeMap<SegmentId, Bytes>,
@@ -22,13 +21,13 @@ pub(super) struct Disk {
 }
 
 impl Disk {
-    /// Does the job at a place in the queue, if there is any job.
-    pub(super) fn work(&mut self, store: &mut Store, place: usize) {
+    /// Runs the queued job at `index` modulo the queue length, if there is one.
+    pub(super) fn work(&mut self, store: &mut Store, index: usize) {
         self.jobs.extend(std::iter::from_fn(|| store.take_job()));
         if self.jobs.is_empty() {
             return;
         }
-        match self.jobs.remove(place % self.jobs.len()) {
+        match self.jobs.remove(index % self.jobs.len()) {
             Some(StoreJob::Write(image)) => {
                 let id = image.id();
                 let file = make(image);
@@ -39,14 +38,13 @@ impl Disk {
             }
             Some(StoreJob::Remove(ids)) => {
                 for id in ids {
-                    assert!(self.files.remove(&id).is_some(), "a file goes once");
+                    assert!(self.files.remove(&id).is_some(), "file removed twice");
                 }
             }
             None => {}
         }
     }
 
-    /// Does all jobs.
     pub(super) fn finish(&mut self, store: &mut Store) {
         self.work(store, 0);
         while !self.jobs.is_empty() {
@@ -65,7 +63,7 @@ impl Disk {
         true
     }
 
-    /// The process dies: a new one begins with the last checkpoint and the files it lists.
+    /// Restores the store from the last durable checkpoint.
     pub(super) fn crash(&mut self) -> Store {
         self.jobs.clear();
         self.begun = None;
@@ -76,11 +74,11 @@ impl Disk {
         self.files.retain(|id, _| image.segments.contains(id));
         let segments = image.segments.iter();
         let segments = segments.map(|id| open(*id, self.files[id].clone()));
-        Store::restore(image, segments.collect()).expect("a checkpoint opens")
+        Store::restore(image, segments.collect()).expect("checkpoint is valid")
     }
 }
 
-/// The whole file; `None` for one without anything.
+/// Returns `None` if the segment is empty.
 pub(super) fn make(mut image: SegmentImage) -> Option<Bytes> {
     let mut file = BytesMut::new();
     loop {
@@ -96,5 +94,5 @@ pub(super) fn make(mut image: SegmentImage) -> Option<Bytes> {
 }
 
 pub(super) fn open(id: SegmentId, file: Bytes) -> Segment {
-    Segment::open(id, file).expect("what was written opens")
+    Segment::open(id, file).expect("segment is valid")
 }

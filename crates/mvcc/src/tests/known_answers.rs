@@ -1,4 +1,4 @@
-//! Answers that were seen on official servers or stand in the rules.
+//! Results observed on etcd or specified by its API.
 
 use bytes::Bytes;
 use kvorum_proto::etcdserverpb::RangeRequest;
@@ -37,7 +37,7 @@ fn keys(view: &View, request: &RangeRequest) -> Vec<String> {
     reply.records.iter().map(key).collect()
 }
 
-/// The history of the example in the definition of HashKV.
+/// Five changes at revisions 2 to 6.
 fn example_store() -> Store {
     let mut store = Store::new();
     put(&mut store, "a", "1");
@@ -52,7 +52,7 @@ fn example_store() -> Store {
 #[test]
 fn hash_leaves_out_what_a_compaction_kept_and_a_put_replaced() {
     let mut store = example_store();
-    store.compact(6).expect("6 is reached");
+    store.compact(6).expect("revision exists");
     put(&mut store, "a", "3");
     let hash = store.view().hash_kv(0).expect("the newest revision");
     assert_eq!(
@@ -86,7 +86,7 @@ fn hash_of_an_official_database_is_met() {
         put(&mut store, "x", "");
         assert!(delete(&mut store, "x"));
     }
-    store.compact(26).expect("26 is reached");
+    store.compact(26).expect("revision exists");
     let hash = store.view().hash_kv(0).expect("the newest revision");
     assert_eq!((hash.hash, hash.revision), (4_080_491_283, 26));
 }
@@ -95,7 +95,7 @@ fn hash_of_an_official_database_is_met() {
 fn hash_at_a_compaction_is_the_one_from_before_it() {
     let mut store = example_store();
     let before = store.view().hash_kv(6).expect("6 is the newest");
-    store.compact(6).expect("6 is reached");
+    store.compact(6).expect("revision exists");
     assert_eq!(store.view().hash_kv(6), Ok(before));
     finish_compaction(&mut store);
     assert_eq!(store.view().hash_kv(6), Ok(before));
@@ -103,7 +103,7 @@ fn hash_at_a_compaction_is_the_one_from_before_it() {
     let newest = store.view().hash_kv(0).expect("the newest revision");
     assert_eq!(
         newest.compact_revision, 6,
-        "0 is never answered from the kept hashes"
+        "revision 0 must not use a cached compaction hash"
     );
 }
 
@@ -113,7 +113,7 @@ fn the_last_ten_compactions_keep_their_hashes() {
     for _ in 0..=HASHES_KEPT_MAX {
         put(&mut store, "a", "1");
         let revision = store.current_revision();
-        store.compact(revision).expect("reached");
+        store.compact(revision).expect("revision exists");
     }
     let compacted = store.compact_revision();
     let first = compacted - HASHES_KEPT_MAX as i64;
@@ -165,11 +165,11 @@ fn compaction_is_bounded_by_the_last_one_and_the_current_revision() {
 #[test]
 fn compaction_removes_what_no_read_can_see() {
     let mut store = example_store();
-    store.compact(5).expect("5 is reached");
-    // `a@2` and `b@3` go; the tombstone `b@5` lies exactly at the compaction and stays.
+    store.compact(5).expect("revision exists");
+    // `a@2` and `b@3` are removed. The tombstone `b@5` is exactly at the compaction and stays.
     assert_eq!(finish_compaction(&mut store), 2);
     assert_eq!(store.view().keys(), 3);
-    store.compact(6).expect("6 is reached");
+    store.compact(6).expect("revision exists");
     assert_eq!(finish_compaction(&mut store), 1);
     assert_eq!(store.view().keys(), 2);
     assert_eq!(store.counts().compacted_records, 3);
@@ -178,7 +178,7 @@ fn compaction_removes_what_no_read_can_see() {
 #[test]
 fn a_watch_from_the_compacted_revision_still_sees_its_delete() {
     let mut store = example_store();
-    store.compact(5).expect("5 is reached");
+    store.compact(5).expect("revision exists");
     finish_compaction(&mut store);
     let bounds = HistoryBounds {
         revisions_max: 1,
@@ -226,7 +226,7 @@ fn a_range_in_a_transaction_may_not_ask_below_the_compacted_revision() {
         compacted: -1,
     };
     assert_eq!(store.view().check_txn_revision(-2), Err(below));
-    store.compact(3).expect("3 is reached");
+    store.compact(3).expect("revision exists");
     let below = ReadError::Compacted {
         asked: -1,
         compacted: 3,
@@ -240,7 +240,7 @@ fn a_range_in_a_transaction_may_not_ask_below_the_compacted_revision() {
     assert_eq!(store.view().check_txn_revision(7), Err(future));
 }
 
-/// The example of rule 6: without an order, only limit + 1 pairs in key order are sorted.
+/// As in etcd, only the first limit + 1 pairs in key order are sorted.
 #[test]
 fn a_sort_target_without_order_sorts_the_first_keys_only() {
     let mut store = Store::new();
@@ -277,7 +277,7 @@ fn a_stream_refuses_orders_and_filters() {
     assert_eq!(
         error(&by_value),
         None,
-        "a target without an order is the natural one"
+        "a sort target without an order means key order"
     );
     let sorted = RangeRequest {
         sort_order: 2,
@@ -342,8 +342,8 @@ fn a_chunk_goes_on_with_the_very_next_key() {
     assert_eq!(sizes, [10, 3]);
 }
 
-/// The size test of official suites: a quota of 13 pages takes a small put, then a few of 4 KiB,
-/// and compaction with defragmentation brings the room back.
+/// Mirrors etcd's quota test: 13 pages fit a small put and a few of 4 KiB, and compaction plus
+/// defragmentation frees the space again.
 #[test]
 fn a_small_quota_is_usable_and_recovers() {
     const QUOTA_BYTES: u64 = 13 * 4096;
@@ -358,12 +358,12 @@ fn a_small_quota_is_usable_and_recovers() {
     }
     assert!((3..10).contains(&puts), "{puts} puts");
     let full = store.view().sizes();
-    store.compact(store.current_revision()).expect("reached");
+    store.compact(store.current_revision()).expect("revision exists");
     let compacted = store.view().sizes();
     assert_eq!(compacted.total_bytes, full.total_bytes);
     assert!(
         compacted.in_use_bytes < STORE_BASE_BYTES + 2 * 4096,
-        "in use falls at once"
+        "size in use must drop immediately"
     );
     store.defragment();
     assert_eq!(store.view().sizes().total_bytes, compacted.in_use_bytes);
@@ -381,7 +381,7 @@ fn a_key_written_often_is_read_at_each_revision() {
         let pair = store.view().get_at(b"hot", value + 2).expect("readable");
         assert_eq!(pair.expect("written").value(), value.to_string().as_bytes());
     }
-    store.compact(400).expect("reached");
+    store.compact(400).expect("revision exists");
     assert_eq!(finish_compaction(&mut store), 398);
     let view = store.view();
     let oldest = view.get_at(b"hot", 400).expect("readable").expect("kept");

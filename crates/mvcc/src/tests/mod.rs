@@ -1,4 +1,4 @@
-//! The whole store against known answers and against a plain model.
+//! Tests of the whole store against known results and a reference model.
 
 mod costs;
 mod disk;

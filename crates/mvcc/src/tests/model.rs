@@ -1,4 +1,4 @@
-//! The store once more, as plainly as can be: a list of changes, searched from end to end.
+//! A reference model of the store: a list of changes, searched linearly.
 
 use kvorum_proto::etcdserverpb::RangeRequest;
 
@@ -24,7 +24,7 @@ impl Change {
     }
 }
 
-/// All changes there ever were, and the rows that a database file of etcd would still hold.
+/// All changes ever made, and the rows that an etcd database would still contain.
 #[derive(Clone, Debug)]
 pub(super) struct Model {
     pub(super) changes: Vec<Change>,
@@ -34,7 +34,6 @@ pub(super) struct Model {
     pub(super) hashes: Vec<HashKv>,
 }
 
-/// What a range returns.
 #[derive(Debug, PartialEq)]
 pub(super) struct Answer {
     pub(super) pairs: Vec<Change>,
@@ -59,7 +58,6 @@ impl Model {
         self.rows.push(change);
     }
 
-    /// The newest change of a key at a revision.
     fn newest(&self, key: &[u8], revision: i64) -> Option<&Change> {
         self.changes
             .iter()
@@ -82,7 +80,7 @@ impl Model {
             .collect()
     }
 
-    /// Rules 2 to 6 of a range, one after the other as they are written down.
+    /// Follows etcd's evaluation order literally.
     pub(super) fn range(&self, request: &RangeRequest, revision: i64) -> Answer {
         let interval = Interval::from_wire(request.key.clone(), request.range_end.clone());
         let mut pairs = self.live(&interval, revision);

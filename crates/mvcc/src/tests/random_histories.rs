@@ -1,6 +1,5 @@
-//! Random histories, compared with the model: at every revision that can be read, in every view
-//! that was ever taken, while runs become segments, segments are copied, and the process dies and
-//! begins again with its last checkpoint.
+//! Compares random histories with the model at every readable revision of every view, across sealing, segment
+//! merges and crashes.
 
 use bytes::Bytes;
 use kvorum_proto::etcdserverpb::{RangeRequest, RangeResponse};
@@ -31,16 +30,15 @@ enum Op {
 #[derive(Clone, Debug)]
 enum Step {
     Txn(Vec<Op>),
-    /// Compacts this many revisions below the current one; `Remove` does a step of the removal.
+    /// Compacts this many revisions below the current one.
     Compact(i64),
     Remove(usize),
     View,
     Defragment,
     Seal,
-    /// Does one of the jobs that wait.
     Work(usize),
     Copy,
-    /// Begins a checkpoint, or makes the one begun durable.
+    /// Starts a checkpoint, or commits the pending one.
     Checkpoint,
     Crash,
 }
@@ -120,7 +118,7 @@ fn change(record: &Record) -> Change {
     }
 }
 
-/// What a client sees of a pair when it asks for keys only.
+/// The pair as a `keys_only` range returns it.
 fn without_value(pair: &Change, lease: i64) -> Change {
     let message = KeyValue {
         key: pair.key.clone().into(),
@@ -138,7 +136,6 @@ fn without_value(pair: &Change, lease: i64) -> Change {
     }
 }
 
-/// Applies one op to both and compares what it returns.
 fn apply(op: &Op, txn: &mut WriteTxn<'_>, model: &mut Model, main: i64, sub: &mut i64) {
     match op {
         Op::Put { key, value, lease } => {
@@ -163,9 +160,9 @@ fn apply(op: &Op, txn: &mut WriteTxn<'_>, model: &mut Model, main: i64, sub: &mu
             let deleted: Vec<Change> = live.map(|pair| change(&pair.expect("undamaged"))).collect();
             assert_eq!(deleted, model.live(interval, main));
             let keys: Vec<_> = deleted.iter().map(|change| change.key.clone()).collect();
-            let told = txn.delete_range(interval);
+            let returned = txn.delete_range(interval);
             assert_eq!(
-                told.iter().map(|(key, _)| key.to_vec()).collect::<Vec<_>>(),
+                returned.iter().map(|(key, _)| key.to_vec()).collect::<Vec<_>>(),
                 keys
             );
             for before in deleted {
@@ -221,7 +218,7 @@ fn run_txn(ops: &[Op], store: &mut Store, model: &mut Model) {
 
 fn check_range(view: &View, model: &Model, request: &RangeRequest, revision: i64) {
     let mut expected = model.range(request, revision);
-    // A pair that was read to sort it shows its lease without its value, another one neither.
+    // With `keys_only`, the lease is returned only when sorting by value.
     if request.keys_only {
         for pair in &mut expected.pairs {
             let lease = if request.sort_target == 4 {
@@ -246,8 +243,8 @@ fn check_range(view: &View, model: &Model, request: &RangeRequest, revision: i64
     for header in [None, Some(&b"\x18\x07"[..])] {
         let bytes = reply.encode(header);
         assert_eq!(bytes.len(), reply.encoded_len(header));
-        let pieces: Vec<Bytes> = reply.clone().into_pieces(header).collect();
-        assert_eq!(pieces.concat(), bytes);
+        let chunks: Vec<Bytes> = reply.clone().into_pieces(header).collect();
+        assert_eq!(chunks.concat(), bytes);
         let message = RangeResponse::decode(bytes).expect("a response decodes");
         assert_eq!(message, reply.to_message(message.header));
         assert_eq!(
@@ -257,7 +254,6 @@ fn check_range(view: &View, model: &Model, request: &RangeRequest, revision: i64
     }
 }
 
-/// A stream returns what one range returns, whatever the sizes of its chunks.
 fn check_pages(view: &View, request: &RangeRequest, revision: i64) {
     let request = RangeRequest {
         revision,
@@ -280,7 +276,7 @@ fn check_pages(view: &View, request: &RangeRequest, revision: i64) {
             sort_target: 0,
             ..request.clone()
         });
-        // An order that asks for values shows leases, and is no order of its own here.
+        // Sorting by value adds leases, so the result differs from the plain range.
         let by_value = request.keys_only && request.sort_target == 4;
         if by_value {
             continue;
@@ -342,7 +338,7 @@ fn check_view(view: &View, model: &Model, requests: &[RangeRequest]) {
     });
     assert!(
         view.stored_lengths().eq(lengths),
-        "lengths are of what is stored"
+        "lengths must match the stored records"
     );
     for revision in model.compacted.max(1)..=model.current {
         for request in requests {
@@ -374,12 +370,11 @@ fn check_view(view: &View, model: &Model, requests: &[RangeRequest]) {
     assert_eq!(view.hash_kv(asked), Err(future));
 }
 
-/// A store with its disk, and the model of what it should be.
 struct World {
     store: Store,
     disk: Disk,
     model: Model,
-    /// The model at the checkpoint that was begun, and at the last durable one.
+    /// The model at the pending checkpoint and at the last durable one.
     begun: Model,
     durable: Model,
     views: Vec<(View, Model)>,
@@ -428,7 +423,7 @@ impl World {
                 assert_eq!(sizes.total_bytes, sizes.in_use_bytes);
             }
             Step::Seal => store.seal(),
-            Step::Work(place) => self.disk.work(store, *place),
+            Step::Work(index) => self.disk.work(store, *index),
             Step::Copy => {
                 store.copy();
             }
@@ -451,7 +446,7 @@ impl World {
     fn take_image(&mut self) {
         let image = self.store.image();
         self.begun = self.model.clone();
-        // A hash that is still being made is lost with a crash.
+        // A crash loses unfinished hashes.
         self.begun.hashes.retain(|hash| image.hashes.contains(hash));
         self.disk.begun = Some(image);
     }
@@ -504,7 +499,7 @@ fn wide_put() -> impl Strategy<Value = Op> {
     })
 }
 
-/// Many compactions over many keys, so that most segments live through some of them as they are.
+/// Many compactions over many keys, so that most segments survive some of them unchanged.
 fn compacting_step() -> impl Strategy<Value = Step> {
     prop_oneof![
         12 => prop::collection::vec(wide_put(), 1..4).prop_map(Step::Txn),

@@ -1,4 +1,4 @@
-//! The history in files: what stays, what goes, what is read and what is refused.
+//! Tests of the store's segment handling: merging, deletion, corruption and import.
 
 use bytes::{Bytes, BytesMut};
 use kvorum_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
@@ -29,7 +29,7 @@ fn delete(store: &mut Store, key: usize) {
     assert!(txn.finish().is_some());
 }
 
-/// Some rounds of puts of every key in a few segments, all written.
+/// Puts every key six times, spread over several segments.
 fn written_store(disk: &mut Disk) -> Store {
     let mut store = Store::new();
     store.set_segment_bytes(600);
@@ -44,7 +44,7 @@ fn written_store(disk: &mut Disk) -> Store {
 }
 
 fn compact(store: &mut Store, revision: i64) {
-    store.compact(revision).expect("reached");
+    store.compact(revision).expect("revision exists");
     while store.compact_step(100).expect("undamaged").pending {}
 }
 
@@ -69,7 +69,7 @@ fn replaced_files_stay_until_a_checkpoint_does_not_list_them() {
     checkpoint(&mut disk, &mut store);
     let before: Vec<_> = disk.files.keys().copied().collect();
     compact(&mut store, 100);
-    // A checkpoint that begins before the copy lists what the copy replaces.
+    // A checkpoint started before the merge lists the merge's sources.
     disk.begun = Some(store.image());
     assert!(store.copy());
     disk.finish(&mut store);
@@ -121,7 +121,7 @@ fn the_copier_leaves_little_that_is_dead_and_few_small_files() {
             ..everything()
         }),
         old,
-        "views stay"
+        "old views must not change"
     );
 }
 
@@ -158,19 +158,19 @@ fn a_store_with_many_unwritten_runs_says_so() {
     assert!(!store.is_backlogged());
 }
 
-/// A view over the segments of a store, each of them with some bytes changed.
-fn damaged(disk: &Disk, store: &mut Store, mut change: impl FnMut(&mut BytesMut)) -> Option<View> {
+/// Returns `None` if the corruption is detected during the restore.
+fn damaged(disk: &Disk, store: &mut Store, mut corrupt: impl FnMut(&mut BytesMut)) -> Option<View> {
     let image = store.image();
     let segments = image.segments.iter().map(|id| {
         let mut file = BytesMut::from(disk.files[id].clone());
-        change(&mut file);
+        corrupt(&mut file);
         Segment::open(*id, file.freeze()).ok()
     });
     let segments = segments.collect::<Option<Vec<_>>>()?;
     Some(Store::restore(&image, segments).ok()?.view())
 }
 
-/// Every bit that is not found when the file is opened is found when it is read.
+/// Each flip is detected either on open or on read.
 #[test]
 fn a_flipped_bit_is_refused_and_never_served() {
     let mut disk = Disk::default();
@@ -181,7 +181,7 @@ fn a_flipped_bit_is_refused_and_never_served() {
     delete(&mut store, 2);
     store.seal();
     disk.finish(&mut store);
-    let (length, whole) = (disk.files[&SegmentId(1)].len(), store.view());
+    let (length, intact) = (disk.files[&SegmentId(1)].len(), store.view());
     let bounds = HistoryBounds {
         revisions_max: 100,
         bytes_max: usize::MAX,
@@ -198,45 +198,44 @@ fn a_flipped_bit_is_refused_and_never_served() {
         let refused = matches!(history(&view), Err(ReadError::Damaged(_)));
         assert!(refused, "bit {bit}");
         assert!(view.hash_kv(0).is_err() && view.records().any(|record| record.is_err()));
-        for revision in 1..=whole.current_revision() {
+        for revision in 1..=intact.current_revision() {
             let request = RangeRequest {
                 revision,
                 ..everything()
             };
             match view.range(&request) {
                 Err(ReadError::Damaged(damage)) => assert_eq!(damage.segment, SegmentId(1)),
-                answer => assert_eq!(answer, whole.range(&request), "bit {bit}"),
+                result => assert_eq!(result, intact.range(&request), "bit {bit}"),
             }
         }
     }
     assert!(at_open > 100 && at_read > 100, "{at_open} {at_read}");
 }
 
-/// Damages every frame: what answers then has read none.
+/// Any operation that succeeds on the result has read no values.
 fn without_values(disk: &Disk, store: &mut Store) -> Store {
     without_values_in(disk, store, |_| true)
 }
 
-/// The same in some segments alone.
 fn without_values_in(
     disk: &Disk,
     store: &mut Store,
-    is_spoiled: impl Fn(SegmentId) -> bool,
+    should_corrupt: impl Fn(SegmentId) -> bool,
 ) -> Store {
     let image = store.image();
     let segments = image.segments.iter().map(|id| {
         let file = &disk.files[id];
-        if !is_spoiled(*id) {
-            return Segment::open(*id, file.clone()).expect("it is whole");
+        if !should_corrupt(*id) {
+            return Segment::open(*id, file.clone()).expect("segment is intact");
         }
         let text: &[u8] = b"value ";
-        let mut spoiled = BytesMut::from(file.clone());
+        let mut corrupt = BytesMut::from(file.clone());
         for at in 0..file.len() - text.len() {
             if &file[at..at + text.len()] == text {
-                spoiled[at] = b'V';
+                corrupt[at] = b'V';
             }
         }
-        Segment::open(*id, spoiled.freeze()).expect("frames are checked when they are read")
+        Segment::open(*id, corrupt.freeze()).expect("frames are checked when they are read")
     });
     Store::restore(&image, segments.collect()).expect("frames are not read")
 }
@@ -246,7 +245,7 @@ fn what_frees_nothing_is_measured_without_a_look_at_it() {
     let mut disk = Disk::default();
     let mut store = Store::new();
     (0..200).for_each(|key| put(&mut store, key, 0));
-    // In the last stretch of the file, of which the lengths have to be read.
+    // These land in the last block, whose records must therefore be read.
     put(&mut store, 0, 1);
     delete(&mut store, 1);
     store.seal();
@@ -264,11 +263,11 @@ fn what_frees_nothing_is_measured_without_a_look_at_it() {
         .map(|stored| stored.expect("undamaged").pair.len())
         .collect();
     assert_eq!(stored(&store.view()), expected);
-    // Without the bytes of the first stretches nothing could be told from them.
+    // Overwrite the first blocks to prove that they are not read.
     let (first, unread) = (file.len() / 100, file.len() / 4);
-    let mut spoiled = BytesMut::from(file.clone());
-    spoiled[first..unread].fill(0xff);
-    let segment = Segment::open(image.segments[0], spoiled.freeze());
+    let mut corrupt = BytesMut::from(file.clone());
+    corrupt[first..unread].fill(0xff);
+    let segment = Segment::open(image.segments[0], corrupt.freeze());
     let segment = segment.expect("frames are checked when they are read");
     let store = Store::restore(&image, vec![segment]).expect("frames are not read");
     assert_eq!(stored(&store.view()), expected);
@@ -289,7 +288,7 @@ fn keys_counts_and_writes_come_from_the_index_alone() {
     let whole = store.view().range(&everything()).expect("undamaged");
     let count_bytes = 2;
     let all = whole.encoded_len(None) - count_bytes;
-    let within = |most| store.view().range_within(&everything(), most);
+    let within = |limit| store.view().range_within(&everything(), limit);
     assert_eq!(within(all), Ok(whole.clone()));
     assert_eq!(within(all - 1), Err(RangeError::TooLarge { bytes: all }));
     let mut store = without_values(&disk, &mut store);
@@ -303,7 +302,7 @@ fn keys_counts_and_writes_come_from_the_index_alone() {
         view.range(&count_only).map(|reply| reply.count),
         Ok(KEYS as i64 - 1)
     );
-    // So is the length of what is too long.
+    // The size of an oversized range also comes from the index.
     assert_eq!(
         view.range_within(&everything(), 0),
         Err(RangeError::TooLarge { bytes: all })
@@ -321,15 +320,15 @@ fn keys_counts_and_writes_come_from_the_index_alone() {
     );
     assert!(
         store.view().get(b"key-00").is_ok(),
-        "the new pair lies in memory"
+        "the new pair is in memory"
     );
 }
 
 #[test]
 fn damage_stops_compactions_copies_and_the_hub() {
     let mut disk = Disk::default();
-    let mut whole = written_store(&mut disk);
-    let mut store = without_values(&disk, &mut whole);
+    let mut intact = written_store(&mut disk);
+    let mut store = without_values(&disk, &mut intact);
     let config = Config {
         cluster: kvorum_proto::ids::ClusterId(1),
         member: kvorum_proto::ids::MemberId(2),
@@ -374,17 +373,17 @@ fn damage_stops_compactions_copies_and_the_hub() {
     let refused = store.compact(100);
     assert!(matches!(refused, Err(CompactError::Damaged(_))));
 
-    compact(&mut whole, 92);
-    let mut store = without_values(&disk, &mut whole);
+    compact(&mut intact, 92);
+    let mut store = without_values(&disk, &mut intact);
     assert!(store.copy());
     let Some(StoreJob::Write(mut image)) = store.take_job() else {
-        panic!("a copy is a file to write");
+        panic!("expected a write job for the merge");
     };
     let mut steps = (0..100).map(|_| image.step(1000));
     assert!(steps.any(|step| step.is_err()));
 }
 
-/// Damage that nobody reads is not met: that is how it shows that a file is not read.
+/// The segment is corrupted, so any read of it would fail.
 #[test]
 fn a_compaction_reads_no_old_segment_in_which_nothing_dies() {
     let mut disk = Disk::default();
@@ -400,21 +399,21 @@ fn a_compaction_reads_no_old_segment_in_which_nothing_dies() {
         put(&mut store, KEYS, 2);
     }
     let [id] = store.image().segments[..1] else {
-        panic!("there is a segment");
+        panic!("expected a segment");
     };
-    let mut spoiled = BytesMut::from(disk.files[&id].clone());
-    spoiled[100] ^= 1;
-    let spoiled = super::disk::open(id, spoiled.freeze());
-    store.view.log.replace(&[id], Some(spoiled));
+    let mut corrupt = BytesMut::from(disk.files[&id].clone());
+    corrupt[100] ^= 1;
+    let corrupt = super::disk::open(id, corrupt.freeze());
+    store.view.log.replace(&[id], Some(corrupt));
     let newest = store.current_revision();
     compact(&mut store, newest);
 
     put(&mut store, 0, 3);
     let newest = store.current_revision();
-    store.compact(newest).expect("reached");
+    store.compact(newest).expect("revision exists");
     assert!(
         store.compact_step(1000).is_err(),
-        "something in the segment dies"
+        "a segment that loses a record must be read"
     );
 }
 
@@ -470,7 +469,7 @@ fn a_database_file_is_imported_with_its_hash() {
             let record = record.expect("undamaged");
             let (at, is_tombstone) = (record.mod_revision(), record.is_tombstone());
             let taken = imported.import(at, is_tombstone, record.stored());
-            taken.expect("ours can be read back");
+            taken.expect("our own records are valid");
         }
         imported
             .finish_import(store.current_revision(), compacted)
@@ -478,7 +477,7 @@ fn a_database_file_is_imported_with_its_hash() {
         imported.check_invariants();
         assert!(
             matches!(imported.take_job(), Some(StoreJob::Write(_))),
-            "sealed on the way"
+            "import must seal full runs"
         );
         let (view, before) = (imported.view(), store.view());
         assert_eq!(view.hash_kv(-1), before.hash_kv(-1));
@@ -524,7 +523,7 @@ fn the_scrub_reads_all_files_round_after_round_while_they_change() {
     let mut disk = Disk::default();
     let mut store = written_store(&mut disk);
     let mut scrub = Scrub::default();
-    let mut round = |store: &Store| {
+    let mut full_pass = |store: &Store| {
         let (mut bytes, mut steps) = (0, 0);
         loop {
             let step = scrub.step(&store.view(), 50).expect("nothing is damaged");
@@ -535,20 +534,20 @@ fn the_scrub_reads_all_files_round_after_round_while_they_change() {
             steps += 1;
         }
     };
-    let first = round(&store);
+    let first = full_pass(&store);
     assert!(first.0 as u64 > store.segment_counts().stored_bytes);
     assert!(first.1 > 4, "a step is bounded: {first:?}");
-    assert_eq!(round(&store), first, "it begins again");
+    assert_eq!(full_pass(&store), first, "the next pass must start over");
     put(&mut store, 0, 9);
     store.seal();
     disk.finish(&mut store);
-    assert!(round(&store).0 > first.0, "new files are read, too");
+    assert!(full_pass(&store).0 > first.0, "new files are read, too");
     let damaged = without_values(&disk, &mut store);
     let mut scrub = Scrub::default();
     let found = std::iter::repeat_with(|| scrub.step(&damaged.view(), 50)).take(1000);
     assert!(
         found.into_iter().any(|step| step.is_err()),
-        "damage is found unasked"
+        "the scrubber must detect corruption"
     );
 }
 
@@ -556,7 +555,7 @@ fn the_scrub_reads_all_files_round_after_round_while_they_change() {
 fn the_first_compaction_after_a_restart_reads_only_files_in_which_something_dies() {
     let mut disk = Disk::default();
     let mut store = written_store(&mut disk);
-    // The second of two compactions keeps what it hashes below the first.
+    // The second compaction caches the hashes of segments below the first.
     for key in [KEYS, KEYS + 1] {
         let newest = store.current_revision();
         compact(&mut store, newest);
@@ -571,7 +570,7 @@ fn the_first_compaction_after_a_restart_reads_only_files_in_which_something_dies
     let finished = [restored, store].map(|mut store| {
         put(&mut store, KEYS + 2, 1);
         let newest = store.current_revision();
-        store.compact(newest).expect("reached");
+        store.compact(newest).expect("revision exists");
         loop {
             let step = store.compact_step(7).expect("no damaged file is read");
             if let Some(finished) = step.finished {

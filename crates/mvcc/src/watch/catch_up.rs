@@ -1,4 +1,4 @@
-//! Watchers that are behind are brought to the live revision, a bounded step at a time.
+//! Catches up lagging watchers from the history, in bounded steps.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -16,10 +16,9 @@ use super::slots::Slot;
 use super::stream::{Stream, Watcher};
 use super::targets::{Index, Target};
 
-/// Watchers of one stream that are served from one page in one step.
+/// Maximum number of watchers served in one step.
 const GROUP_WATCHERS_MAX: usize = 512;
 
-/// The watchers of a step by their target.
 type Group = BTreeMap<Slot<Target>, Vec<Slot<Watcher>>>;
 
 impl WatchHub {
@@ -28,11 +27,11 @@ impl WatchHub {
         !self.stopped && (self.has_gap() || !self.turn.is_empty())
     }
 
-    /// Reads history for those that are behind, until there is nothing to do or about `budget`
-    /// events were looked at; one step is always done. Returns whether there is more to do.
+    /// Catches up lagging watchers for about `budget` events, and at least one step. Returns whether work
+    /// remains.
     ///
-    /// A step reads one page (1000 revisions, 1 MiB) for up to 512 watchers of one stream; streams
-    /// take turns, so one with many watchers far behind delays the others by a step each.
+    /// A step reads one page (1000 revisions, 1 MiB) for up to 512 watchers of one stream. Streams are served
+    /// round-robin, so a large backlog delays the others by only one step.
     pub fn poll(&mut self, budget: usize) -> bool {
         let mut spent = 0;
         while self.has_work() {
@@ -52,7 +51,7 @@ impl WatchHub {
         self.has_work()
     }
 
-    /// Does a step for the stream whose turn it is; returns its cost in events.
+    /// Returns the step's cost in events.
     fn serve_next_stream(&mut self) -> usize {
         let after = (Bound::Excluded(self.turn_last), Bound::Unbounded);
         let next = self.turn.range(after).next().or_else(|| self.turn.first());
@@ -61,7 +60,7 @@ impl WatchHub {
         };
         self.turn_last = stream;
         let first = self.streams[stream].behind.first();
-        let (first, _) = *first.expect("a stream in the turn has a watcher behind");
+        let (first, _) = *first.expect("a ready stream has a lagging watcher");
         let mut page = match self.page.take().filter(|page| page.covers(first)) {
             Some(page) => page,
             None => match self.read_page(first) {
@@ -78,7 +77,7 @@ impl WatchHub {
         cost
     }
 
-    /// Ends watchers whose next revision is gone, while the stream has room for the news.
+    /// Cancels watchers whose next revision is compacted, until the stream's window is full.
     ///
     /// Source: etcd v3.7.1, `server/storage/mvcc/watcher_group.go` (`chooseAll`); the revision of
     /// the header is 0 there too.
@@ -102,17 +101,16 @@ impl WatchHub {
         lost.len()
     }
 
-    /// Reads history. Refused only where it is compacted or damaged.
     fn read_page(&self, from: i64) -> Result<Page, ReadError> {
         assert!(
             !self.has_gap(),
-            "gaps are filled first: a page ends at the live revision"
+            "gaps must be filled before watchers catch up"
         );
         let history = self.view.history(from, PAGE_BOUNDS)?;
         Ok(Page::new(from, history.next_revision, &history.batches))
     }
 
-    /// The watchers of a stream that are furthest behind, and wait for something before `next`.
+    /// Selects the stream's most lagging watchers with a cursor below `next`.
     fn group(&self, stream: Slot<Stream>, next: i64) -> Group {
         let mut group = Group::new();
         let behind = self.streams[stream].behind.range(..(next, Slot::MIN));
@@ -125,24 +123,23 @@ impl WatchHub {
         group
     }
 
-    /// Gives each watcher of a group its events of a page and moves it behind the page, while the
-    /// stream has room; the others stay where they are.
+    /// Sends each watcher its events and advances its cursor past the page. Stops when the window is full.
     fn serve(
         &mut self,
         stream: Slot<Stream>,
         group: &Group,
         page: &mut Page,
     ) -> Result<(), Damage> {
-        // Matched against an index of the group alone, so that what others watch costs nothing.
+        // Use a separate index, so that the cost does not depend on other watchers.
         let mut index = Index::new();
         for (number, target) in group.keys().enumerate() {
             index.insert(&self.targets[*target].interval, number);
         }
         let mut matched: Vec<Vec<usize>> = vec![Vec::new(); group.len()];
-        for (place, key) in page.keys().enumerate() {
-            index.matching(key, |number| matched[number].push(place));
+        for (event_index, key) in page.keys().enumerate() {
+            index.matching(key, |number| matched[number].push(event_index));
         }
-        for (watchers, places) in group.values().zip(&matched) {
+        for (watchers, event_indices) in group.values().zip(&matched) {
             let mut bodies = BTreeMap::new();
             for slot in watchers {
                 if !self.streams[stream].is_flowing() {
@@ -150,12 +147,12 @@ impl WatchHub {
                 }
                 let watcher = &self.watchers[*slot];
                 let cursor = watcher.cursor(self.live);
-                let seen = places.partition_point(|place| page.revision(*place) < cursor);
+                let seen = event_indices.partition_point(|event_index| page.revision(*event_index) < cursor);
                 let selection = watcher.selection;
                 let body = match bodies.entry((seen, selection)) {
                     Entry::Occupied(entry) => entry.into_mut(),
                     Entry::Vacant(entry) => {
-                        entry.insert(page.body(&places[seen..], selection, &self.view)?)
+                        entry.insert(page.body(&event_indices[seen..], selection, &self.view)?)
                     }
                 };
                 if let Some(body) = body {

@@ -1,4 +1,4 @@
-//! What goes into the hub and what comes out of it.
+//! The watch hub's configuration, inputs and outputs.
 
 use std::time::Duration;
 
@@ -11,46 +11,46 @@ use crate::{EventBatch, View};
 
 use super::stream::{OutputAmount, StreamId};
 
-/// The time between two progress notifications where nothing else is configured.
+/// Default interval between progress notifications.
 pub const PROGRESS_INTERVAL_DEFAULT: Duration = Duration::from_secs(600);
 
-/// The shortest time between two progress notifications; a smaller one is raised to it.
+/// Minimum interval between progress notifications. Shorter settings are raised to it.
 pub const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// What a hub is told once.
+/// Settings of the watch hub.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The cluster, for the headers.
     pub cluster: ClusterId,
     /// This member, for the headers.
     pub member: MemberId,
-    /// A message for a watcher with `fragment` is split when it would have so many bytes: those of the
-    /// largest request a client may send, and [`super::FRAGMENT_OVERHEAD_BYTES`] more.
+    /// Size at which responses to watchers with `fragment` are split: the maximum request size plus
+    /// [`super::FRAGMENT_OVERHEAD_BYTES`].
     pub message_bytes_max: usize,
-    /// The time after which an idle watcher is notified; up to a tenth is added by chance. Zero
-    /// means [`PROGRESS_INTERVAL_DEFAULT`].
+    /// Interval between progress notifications for idle watchers, plus up to 10% jitter. Zero means
+    /// [`PROGRESS_INTERVAL_DEFAULT`].
     pub progress_interval: Duration,
-    /// How long a stream that requires a leader outlives it: three election timeouts in etcd.
+    /// How long a stream that requires a leader survives without one. etcd uses three election timeouts.
     pub leaderless_max: Duration,
-    /// Feeds the chance in the progress interval.
+    /// Seed for the progress jitter.
     pub seed: u64,
 }
 
-/// What the hub is told.
+/// An input to the watch hub.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// A client opened a stream.
     StreamOpened {
-        /// Its name from now on.
+        /// The new stream's ID.
         stream: StreamId,
-        /// How much it may hold. When either number is reached, passed by no more than one
-        /// delivery, events wait in the history. Answers to requests do not wait: the shell reads
-        /// no request of a stream that holds this much.
+        /// Limit on unsent output, exceeded by at most one delivery. While the window is full, events stay in
+        /// the history. Control responses are never held back; instead the shell stops reading the stream's
+        /// requests.
         window: OutputAmount,
-        /// The client asked that the stream ends when there is no leader (`hasleader` metadata).
+        /// Whether to end the stream when there is no leader (`hasleader` metadata).
         requires_leader: bool,
     },
-    /// The stream is gone. Messages for it that are still in the hub lead nowhere.
+    /// The stream was closed. The caller discards any messages still queued for it.
     StreamClosed {
         /// The stream.
         stream: StreamId,
@@ -61,45 +61,45 @@ pub enum Input {
         stream: StreamId,
         /// The request.
         request: WatchCreateRequest,
-        /// The store at the request: a watch without a start sees all that comes after it.
+        /// The store at the time of the request. A watch without a start revision begins after it.
         view: View,
-        /// The text of the refusal when the user may not read these keys.
+        /// The error text if the user may not read these keys.
         denied: Option<String>,
     },
     /// A request to end a watch.
     Cancel {
         /// The stream.
         stream: StreamId,
-        /// The number of the watcher; an unknown one is ignored.
+        /// The watcher's ID. Unknown IDs are ignored.
         watch_id: i64,
     },
-    /// A request for a progress notification. Answered when all watchers of the stream have seen
-    /// everything and none waits for a start in the future; forgotten otherwise.
+    /// A progress request. Ignored unless all watchers of the stream are synced and none starts in the
+    /// future.
     Progress {
         /// The stream.
         stream: StreamId,
     },
-    /// Messages of the stream have left the process.
+    /// Messages were sent, which frees part of the stream's window.
     Room {
         /// The stream.
         stream: StreamId,
-        /// How much has left since the last time.
+        /// The amount sent since the last report.
         gone: OutputAmount,
     },
-    /// Revisions were applied. Batches come in order; a lost one is read from the history. While
-    /// no stream is open nothing needs to be told.
+    /// Revisions were applied. Batches must be in order; missing ones are read from the history. May be
+    /// omitted while no stream is open.
     Events {
         /// The changes, revisions ascending.
         batches: Vec<EventBatch>,
         /// The store after them, or later.
         view: View,
     },
-    /// The store was compacted, or moved on without telling its events.
+    /// The store was compacted, or advanced without reporting its events.
     Compacted {
         /// The store after it.
         view: View,
     },
-    /// The member knows of a leader, or of none any more.
+    /// The term changed, or the member gained or lost its leader.
     Leadership {
         /// The term, for the headers.
         term: Term,
@@ -110,57 +110,56 @@ pub enum Input {
     Tick,
 }
 
-/// What the hub wants done.
+/// An output of the watch hub.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     /// A message for a stream. The order of messages for one stream is kept.
     Message(Message),
-    /// The stream is over, and the hub has forgotten it: the call ends with
-    /// `etcdserver: no leader`.
+    /// The hub has dropped the stream. The call must end with `etcdserver: no leader`.
     NoLeader {
         /// The stream.
         stream: StreamId,
     },
-    /// The history cannot be read. The hub does nothing any more, and the process must stop.
+    /// A segment is corrupt. The hub has stopped, and the process must stop too.
     Damaged(Damage),
 }
 
 /// An encoded `WatchResponse`: `head`, then `body`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// Where it goes.
+    /// The destination.
     pub stream: StreamId,
-    /// What it is, for the metrics.
+    /// The kind of response, for metrics.
     pub kind: MessageKind,
-    /// All of it, or all but the events.
+    /// The whole response, or everything but the events.
     pub head: Bytes,
-    /// The events when they are large: shared with the messages of other watchers. Else empty.
+    /// Large events, shared with other watchers' responses. Empty if they are in `head`.
     pub body: Bytes,
     /// How many events it carries.
     pub events: usize,
 }
 
 impl Message {
-    /// Its size on the wire without framing, in bytes: what [`Input::Room`] gives back.
+    /// Size without framing, as counted by [`Input::Room`].
     pub fn bytes(&self) -> usize {
         self.head.len() + self.body.len()
     }
 }
 
-/// What a message is about.
+/// The kind of a watch response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MessageKind {
-    /// The answer to a request to create or cancel.
+    /// The response to a create or cancel request.
     Control,
     /// Events.
     Events,
-    /// The end of a watcher whose history was compacted away.
+    /// Cancels a watcher whose next revision was compacted.
     Compacted,
     /// A progress notification.
     Progress,
 }
 
-/// The hub in numbers, for the metrics.
+/// Watch statistics for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Open streams.
@@ -171,6 +170,6 @@ pub struct Counts {
     pub slow_watchers: usize,
     /// Events in messages that have not been taken from the hub yet.
     pub pending_events: usize,
-    /// Events in messages so far; only grows.
+    /// Total number of events sent.
     pub events_total: u64,
 }

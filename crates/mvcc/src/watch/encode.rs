@@ -1,8 +1,7 @@
-//! Bytes on the wire: an event once, a body once for all who get the same events, a head each.
+//! Encodes watch responses, sharing event bytes between watchers.
 //!
-//! A `WatchResponse` is a head (header, watch id, marks) followed by its events, which are the last
-//! field. Watchers differ in the head alone, so the events are encoded apart, as a [`Body`], and
-//! shared; the record's own bytes are spliced into them.
+//! A `WatchResponse` is a head (header, watch ID, flags) followed by its events. Only the head differs
+//! between watchers, so the events are encoded once as a shared [`Body`], from the records' own bytes.
 
 use bytes::{BufMut, Bytes};
 use kvorum_proto::etcdserverpb::WatchResponse;
@@ -24,11 +23,11 @@ mod field {
     pub(super) const PREV_KV: u32 = 3;
 }
 
-/// Bytes that the tag of each field above takes: all numbers are below 16.
+/// All field numbers are below 16, so tags take one byte.
 const TAG_BYTES: usize = 1;
 
-/// Bodies up to this many bytes are copied behind the head, so that the message is one buffer;
-/// larger ones are shared, so that a large value is held once however many watch it.
+/// Bodies up to this size are copied after the head to make one buffer. Larger ones are shared between
+/// watchers.
 pub(super) const SPLICE_BYTES_MAX: usize = 4096;
 
 /// The `events` field of one event in a `WatchResponse`, tag and length included.
@@ -62,21 +61,21 @@ fn put_bytes_field(number: u32, bytes: &[u8], out: &mut Vec<u8>) {
     out.put_slice(bytes);
 }
 
-/// The encoded events of one message, shared by all watchers that get the same.
+/// Encoded events, shared by all watchers that receive the same ones.
 #[derive(Clone, Debug)]
 pub(super) struct Body {
     bytes: Bytes,
     /// Where each event ends in `bytes`; never empty.
     ends: Vec<usize>,
-    /// The last message made of all events: watchers on many streams mostly have the same number, and so the same head.
+    /// The last response built. Watchers on different streams often have the same ID, and thus the same head.
     message: Option<(WatchResponse, Encoded)>,
 }
 
-/// A message in two parts of which the second may be empty.
+/// An encoded response. The body may be empty.
 pub(super) type Encoded = (Bytes, Bytes);
 
 impl Body {
-    /// Joins encoded events; nothing when there are none.
+    /// Returns `None` if there are no events.
     pub(super) fn join(events: &[Bytes]) -> Option<Self> {
         let mut end = 0;
         let ends = (events.iter())
@@ -97,15 +96,13 @@ impl Body {
         })
     }
 
-    /// How many events there are.
     pub(super) fn events(&self) -> usize {
         self.ends.len()
     }
 
-    /// All events behind a head.
     pub(super) fn message(&mut self, head: &WatchResponse) -> Encoded {
-        if let Some((known, message)) = &self.message
-            && known == head
+        if let Some((cached_head, message)) = &self.message
+            && cached_head == head
         {
             return message.clone();
         }
@@ -114,7 +111,6 @@ impl Body {
         message
     }
 
-    /// All events.
     fn whole(&self) -> Piece {
         Piece {
             bytes: self.bytes.clone(),
@@ -123,24 +119,24 @@ impl Body {
         }
     }
 
-    /// Cuts the events into pieces of less than `limit` bytes together with a head of `head`
-    /// bytes. A piece holds at least one event, so a single large one may pass the limit. All but
-    /// the last are marked as fragments, and the mark counts as part of the head.
+    /// Splits the events so that each fragment plus a head of `head` bytes stays below `limit`. A fragment
+    /// has at least one event, so a large event may exceed the limit. All but the last set the `fragment`
+    /// flag, which counts towards the head.
     ///
     /// Source: etcd v3.7.1, `server/etcdserver/api/v3rpc/watch.go` (`sendFragments`).
     pub(super) fn fragments(&self, head: usize, limit: usize) -> Vec<Piece> {
         if head + self.bytes.len() < limit || self.events() < 2 {
             return vec![self.whole()];
         }
-        let room = limit.saturating_sub(head + FRAGMENT_MARK_BYTES);
-        let mut pieces = Vec::new();
+        let capacity = limit.saturating_sub(head + FRAGMENT_MARK_BYTES);
+        let mut fragments = Vec::new();
         let (mut first, mut start) = (0, 0);
         for next in 1..=self.events() {
-            let fits = self.ends.get(next).is_some_and(|end| end - start < room);
+            let fits = self.ends.get(next).is_some_and(|end| end - start < capacity);
             if !fits {
                 let end = self.ends[next - 1];
                 let fragment = next < self.events();
-                pieces.push(Piece {
+                fragments.push(Piece {
                     bytes: self.bytes.slice(start..end),
                     events: next - first,
                     fragment,
@@ -148,25 +144,23 @@ impl Body {
                 (first, start) = (next, end);
             }
         }
-        pieces
+        fragments
     }
 }
 
-/// What `fragment` = true takes in a head: its tag and one byte.
+/// Encoded size of `fragment = true`.
 const FRAGMENT_MARK_BYTES: usize = TAG_BYTES + 1;
 
 /// The events of one message.
 #[derive(Debug)]
 pub(super) struct Piece {
-    /// The encoded events.
     pub(super) bytes: Bytes,
-    /// How many.
     pub(super) events: usize,
-    /// Whether more pieces follow.
+    /// Whether more fragments follow.
     pub(super) fragment: bool,
 }
 
-/// Encodes a head, and the events behind it when they are few bytes; else returns them apart.
+/// Small events are appended to the head, large ones returned as the body.
 pub(super) fn head_and_body(head: &WatchResponse, events: Bytes) -> Encoded {
     let splice = events.len() <= SPLICE_BYTES_MAX;
     let spliced_bytes = if splice { events.len() } else { 0 };
@@ -191,18 +185,18 @@ mod tests {
         Body::join(&events).unwrap()
     }
 
-    fn check(lengths: &[usize], head: usize, limit: usize, wanted: &[usize]) {
-        let pieces = body(lengths).fragments(head, limit);
-        let events: Vec<_> = pieces.iter().map(|piece| piece.events).collect();
-        assert_eq!(events, wanted, "{lengths:?} head {head} limit {limit}");
-        let (last, before) = pieces.split_last().unwrap();
-        assert!(!last.fragment && before.iter().all(|piece| piece.fragment));
-        let bytes: usize = pieces.iter().map(|piece| piece.bytes.len()).sum();
+    fn check(lengths: &[usize], head: usize, limit: usize, expected: &[usize]) {
+        let fragments = body(lengths).fragments(head, limit);
+        let events: Vec<_> = fragments.iter().map(|fragment| fragment.events).collect();
+        assert_eq!(events, expected, "{lengths:?} head {head} limit {limit}");
+        let (last, before) = fragments.split_last().unwrap();
+        assert!(!last.fragment && before.iter().all(|fragment| fragment.fragment));
+        let bytes: usize = fragments.iter().map(|fragment| fragment.bytes.len()).sum();
         assert_eq!(bytes, lengths.iter().sum::<usize>());
-        for piece in before {
-            let size = head + FRAGMENT_MARK_BYTES + piece.bytes.len();
+        for fragment in before {
+            let size = head + FRAGMENT_MARK_BYTES + fragment.bytes.len();
             assert!(
-                size < limit || piece.events == 1,
+                size < limit || fragment.events == 1,
                 "{lengths:?} head {head} limit {limit}"
             );
         }

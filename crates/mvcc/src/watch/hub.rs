@@ -1,4 +1,4 @@
-//! The machine: streams and watchers come and go, messages are made.
+//! The watch state machine: manages streams and watchers, and queues their responses.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -19,15 +19,15 @@ use super::slots::{Slot, Slots};
 use super::stream::{OutputAmount, Position, Stream, StreamId, Watcher};
 use super::targets::{Targets, watched};
 
-/// What a server lets a message have above the largest request before it is split, in bytes.
+/// Bytes by which a response may exceed the maximum request size before it is fragmented.
 ///
 /// Source: etcd v3.7.1, `server/config/config.go` (`grpcOverheadBytes`).
 pub const FRAGMENT_OVERHEAD_BYTES: usize = 512 * 1024;
 
-/// The `watch_id` of messages about no watcher or about the whole stream.
+/// The `watch_id` of responses that concern no particular watcher.
 pub(super) const NO_WATCHER: i64 = -1;
 
-/// Why a watcher is not created.
+/// etcd's texts for rejected create requests.
 mod refusal {
     pub(super) const NEGATIVE_START: &str =
         "etcdserver: mvcc: required revision has been compacted";
@@ -35,10 +35,10 @@ mod refusal {
     pub(super) const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 }
 
-/// All watchers of a member. See the module for how it works and what always holds.
+/// All watchers of a member. See the module documentation for the design and invariants.
 ///
-/// [`WatchHub::step`] takes an input, [`WatchHub::poll`] does a bounded part of what is left to do,
-/// [`WatchHub::take_output`] gives what came of it, and [`WatchHub::next_deadline`] says when a
+/// [`WatchHub::step`] handles an input, [`WatchHub::poll`] does bounded background work,
+/// [`WatchHub::take_output`] returns the results, and [`WatchHub::next_deadline`] says when an
 /// [`Input::Tick`] is due.
 #[derive(Debug)]
 pub struct WatchHub {
@@ -46,32 +46,32 @@ pub struct WatchHub {
     pub(super) term: Term,
     pub(super) leader: Leader,
     pub(super) now: Moment,
-    /// The newest state of the store the hub was given.
+    /// The newest view received.
     pub(super) view: View,
-    /// The newest revision shown to synced watchers; at most that of `view`.
+    /// The newest revision delivered to synced watchers; at most that of `view`.
     pub(super) live: i64,
     pub(super) streams: Slots<Stream>,
     pub(super) names: BTreeMap<StreamId, Slot<Stream>>,
     pub(super) watchers: Slots<Watcher>,
     pub(super) targets: Targets,
-    /// The streams that have room and a watcher behind.
+    /// Streams with an open window and a lagging watcher.
     pub(super) turn: BTreeSet<Slot<Stream>>,
-    /// The last stream that had its turn.
+    /// The round-robin position in `ready_streams`.
     pub(super) turn_last: Slot<Stream>,
-    /// The history read last, for the next stream at the same place.
+    /// The last page read, for other streams at the same revision.
     pub(super) page: Option<Page>,
-    /// When the idle watchers of a stream are notified.
+    /// Each stream's next progress notification.
     pub(super) timers: BTreeSet<(Moment, Slot<Stream>)>,
-    /// How often chance was asked.
+    /// Number of jitter values drawn so far.
     pub(super) draws: u64,
     pub(super) outputs: VecDeque<Output>,
     pub(super) counts: Counts,
-    /// The history could not be read: nothing is done any more.
+    /// Set after corruption was detected. All further input is ignored.
     pub(super) stopped: bool,
 }
 
 impl WatchHub {
-    /// A hub without watchers over a store at `view`, on a member that knows no leader yet.
+    /// Creates an empty hub. It assumes that there is no leader yet.
     pub fn new(config: Config, view: View) -> Self {
         Self {
             config,
@@ -95,8 +95,7 @@ impl WatchHub {
         }
     }
 
-    /// Takes an input at `now`, which never goes back. Inputs about an unknown stream are ignored:
-    /// it may have ended while they were on their way.
+    /// Handles one input. Inputs for unknown streams are ignored, since the stream may have just ended.
     pub fn step(&mut self, now: Moment, input: Input) {
         self.now = self.now.max(now);
         if self.stopped {
@@ -121,7 +120,7 @@ impl WatchHub {
             }
             Input::Cancel { stream, watch_id } => self.cancel(stream, watch_id),
             Input::Progress { stream } => self.progress_requested(stream),
-            Input::Room { stream, gone } => self.room(stream, gone),
+            Input::Room { stream, gone: sent } => self.room(stream, sent),
             Input::Events { batches, view } => self.events(&batches, view),
             Input::Compacted { view } => self.adopt(view),
             Input::Leadership { term, has_leader } => self.leadership(term, has_leader),
@@ -129,7 +128,7 @@ impl WatchHub {
         }
     }
 
-    /// The next effect, in order.
+    /// Returns the oldest queued output.
     pub fn take_output(&mut self) -> Option<Output> {
         let output = self.outputs.pop_front();
         if let Some(Output::Message(message)) = &output {
@@ -138,7 +137,7 @@ impl WatchHub {
         output
     }
 
-    /// The hub in numbers.
+    /// Returns statistics for metrics.
     pub fn counts(&self) -> Counts {
         Counts {
             streams: self.streams.len(),
@@ -156,10 +155,9 @@ impl WatchHub {
             .streams
             .insert(Stream::new(id, window, requires_leader));
         let before = self.names.insert(id, stream);
-        assert!(before.is_none(), "the name of a stream is never used twice");
+        assert!(before.is_none(), "stream IDs must be unique");
     }
 
-    /// Forgets a stream and its watchers.
     pub(super) fn close(&mut self, id: StreamId) {
         let Some(slot) = self.names.remove(&id) else {
             return;
@@ -186,24 +184,23 @@ impl WatchHub {
             return;
         };
         let current = view.current_revision();
-        let mut answer = self.head(current, NO_WATCHER);
-        answer.created = true;
+        let mut response = self.head(current, NO_WATCHER);
+        response.created = true;
         match self.checked(slot, &request, denied) {
             Ok((id, interval)) => {
-                answer.watch_id = id;
-                self.send(slot, MessageKind::Control, &answer, None);
+                response.watch_id = id;
+                self.send(slot, MessageKind::Control, &response, None);
                 self.add_watcher(slot, id, interval, &request, current);
             }
             Err(reason) => {
-                answer.canceled = true;
-                answer.cancel_reason = reason;
-                self.send(slot, MessageKind::Control, &answer, None);
+                response.canceled = true;
+                response.cancel_reason = reason;
+                self.send(slot, MessageKind::Control, &response, None);
             }
         }
     }
 
-    /// The number and the keys of the watcher that a request asks for, or why there can be none.
-    /// The checks stand in etcd's order.
+    /// Returns the new watcher's ID and keys, or the cancel reason. The checks are in etcd's order.
     fn checked(
         &mut self,
         stream: Slot<Stream>,
@@ -232,9 +229,9 @@ impl WatchHub {
         current: i64,
     ) {
         let filtered = |filter: FilterType| request.filters.contains(&(filter as i32));
-        let (start, promise_from) = match request.start_revision {
+        let (start, min_progress_revision) = match request.start_revision {
             0 => (current + 1, current),
-            asked => (asked, asked),
+            requested => (requested, requested),
         };
         let target = self.targets.acquire(interval);
         let watcher = self.watchers.insert(Watcher {
@@ -248,7 +245,7 @@ impl WatchHub {
             },
             position: Position::Synced,
             start,
-            promise_from,
+            promise_from: min_progress_revision,
             fragment: request.fragment,
             notify: request.progress_notify,
             idle: true,
@@ -291,15 +288,14 @@ impl WatchHub {
     fn cancel_watcher(&mut self, watcher: Slot<Watcher>, reason: String) {
         let Watcher { stream, id, .. } = self.watchers[watcher];
         self.remove_watcher(watcher);
-        let mut answer = self.head(self.view.current_revision(), id);
-        answer.canceled = true;
-        answer.cancel_reason = reason;
-        self.send(stream, MessageKind::Control, &answer, None);
+        let mut response = self.head(self.view.current_revision(), id);
+        response.canceled = true;
+        response.cancel_reason = reason;
+        self.send(stream, MessageKind::Control, &response, None);
     }
 
-    /// Forgets a watcher.
     pub(super) fn remove_watcher(&mut self, slot: Slot<Watcher>) {
-        // Whatever stands above the live revision is not behind: its stream lets go of it.
+        // Mark it synced first, which removes it from the stream's lagging set.
         self.place(slot, i64::MAX);
         let watcher = self.watchers.remove(slot);
         self.targets[watcher.target].synced.remove(&slot);
@@ -307,8 +303,8 @@ impl WatchHub {
         self.streams[watcher.stream].watchers.remove(&watcher.id);
     }
 
-    /// Moves the cursor of a watcher: with `next` at or below the live revision it is behind, else
-    /// synced. The one place where positions change.
+    /// The watcher lags if `next` is at or below the live revision, and is synced otherwise. All cursor
+    /// changes go through here.
     pub(super) fn place(&mut self, slot: Slot<Watcher>, next: i64) {
         let watcher = &mut self.watchers[slot];
         let stream = &mut self.streams[watcher.stream];
@@ -329,7 +325,6 @@ impl WatchHub {
         self.take_turn_or_leave(stream);
     }
 
-    /// Keeps the turn to the streams that have something to read and room for it.
     fn take_turn_or_leave(&mut self, slot: Slot<Stream>) {
         let stream = &self.streams[slot];
         if stream.is_flowing() && !stream.behind.is_empty() {
@@ -339,15 +334,14 @@ impl WatchHub {
         }
     }
 
-    fn room(&mut self, stream: StreamId, gone: OutputAmount) {
+    fn room(&mut self, stream: StreamId, sent: OutputAmount) {
         let Some(slot) = self.names.get(&stream).copied() else {
             return;
         };
-        self.streams[slot].let_go(gone);
+        self.streams[slot].let_go(sent);
         self.take_turn_or_leave(slot);
     }
 
-    /// Takes over a newer state of the store; an older one is of no use.
     pub(super) fn adopt(&mut self, view: View) {
         let newer = view.current_revision() >= self.view.current_revision()
             && view.compact_revision() >= self.view.compact_revision();
@@ -357,13 +351,13 @@ impl WatchHub {
             }
             self.view = view;
             if self.watchers.len() == 0 {
-                // Nobody is to be shown what happened: no history is read for it.
+                // Without watchers there is no need to read the missed history.
                 self.live = self.view.current_revision();
             }
         }
     }
 
-    /// Ends the hub: a watcher must not be shown a history with a hole. Returns the cost of that.
+    /// Stops the hub, because watchers must never skip events. Returns the step's cost.
     pub(super) fn stop(&mut self, damage: Damage) -> usize {
         if !self.stopped {
             self.stopped = true;
@@ -372,14 +366,12 @@ impl WatchHub {
         1
     }
 
-    /// The same where there is damage.
     pub(super) fn stop_if_damaged(&mut self, result: Result<(), Damage>) {
         if let Err(damage) = result {
             self.stop(damage);
         }
     }
 
-    /// The fields that every message has.
     pub(super) fn head(&self, revision: i64, watch_id: i64) -> WatchResponse {
         let header = ResponseHeader {
             cluster_id: self.config.cluster.0,
@@ -394,7 +386,7 @@ impl WatchHub {
         }
     }
 
-    /// Hands out the events of a watcher, in pieces where it allows that and they are many.
+    /// Fragments large responses if the watcher allows it.
     pub(super) fn send_events(&mut self, slot: Slot<Watcher>, body: &mut Body) {
         self.watchers[slot].idle = false;
         let Watcher {
@@ -410,21 +402,20 @@ impl WatchHub {
             return;
         }
         let limit = self.config.message_bytes_max;
-        for piece in body.fragments(head.encoded_len(), limit) {
-            head.fragment = piece.fragment;
-            self.send(stream, MessageKind::Events, &head, Some(piece));
+        for part in body.fragments(head.encoded_len(), limit) {
+            head.fragment = part.fragment;
+            self.send(stream, MessageKind::Events, &head, Some(part));
         }
     }
 
-    /// Hands out a message and takes the room it needs from its stream.
     pub(super) fn send(
         &mut self,
         slot: Slot<Stream>,
         kind: MessageKind,
         head: &WatchResponse,
-        piece: Option<Piece>,
+        fragment: Option<Piece>,
     ) {
-        let (events, bytes) = piece.map_or((0, Bytes::new()), |piece| (piece.events, piece.bytes));
+        let (events, bytes) = fragment.map_or((0, Bytes::new()), |fragment| (fragment.events, fragment.bytes));
         self.hand_out(slot, kind, events, encode::head_and_body(head, bytes));
     }
 

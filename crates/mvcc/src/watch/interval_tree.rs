@@ -1,10 +1,8 @@
-//! Ranges of keys, searched by a key that lies in them.
+//! An interval tree: finds all ranges that contain a key.
 //!
-//! A binary search tree by (start, end) in which every node also knows the largest end below it. A
-//! search for a key leaves out each subtree that ends before the key, and everything that starts
-//! behind it, so it costs O(log n) for each range found rather than O(n). It is kept in balance as
-//! a treap: the parent has the larger priority, and priorities are the well-mixed numbers of a
-//! counter, so that the shape is the same in every run and no choice of keys can spoil it.
+//! A binary search tree ordered by (start, end), in which each node stores the largest end in its subtree. A
+//! query costs O(log n) per match. The tree is balanced as a treap. Priorities come from a hashed counter, so
+//! the shape is deterministic and clients' keys do not determine them.
 
 use std::cmp::Ordering;
 
@@ -12,12 +10,11 @@ use bytes::Bytes;
 
 use super::slots::{Slot, Slots};
 
-/// Where a range ends, in the order of the keys: the derived one.
+/// The end of a range. The derived order matches key order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Upper {
-    /// Before this key.
+    /// Exclusive.
     Before(Bytes),
-    /// Nowhere: all keys from the start on.
     Unbounded,
 }
 
@@ -45,7 +42,7 @@ struct Node<T> {
     value: T,
 }
 
-/// Ranges with a value each; a range is there at most once.
+/// A map from key ranges to values.
 #[derive(Debug)]
 pub(super) struct IntervalTree<T> {
     nodes: Slots<Node<T>>,
@@ -54,7 +51,6 @@ pub(super) struct IntervalTree<T> {
 }
 
 impl<T: Copy> IntervalTree<T> {
-    /// No range yet.
     pub(super) const fn new() -> Self {
         Self {
             nodes: Slots::new(),
@@ -63,7 +59,6 @@ impl<T: Copy> IntervalTree<T> {
         }
     }
 
-    /// The value of exactly this range.
     pub(super) fn find(&self, start: &[u8], end: &Upper) -> Option<T> {
         let mut link = self.root;
         while let Some(at) = link {
@@ -77,7 +72,7 @@ impl<T: Copy> IntervalTree<T> {
         None
     }
 
-    /// Adds a range that is not there yet.
+    /// The range must not be in the tree yet.
     pub(super) fn insert(&mut self, start: Bytes, end: Upper, value: T) {
         self.inserted += 1;
         let priority = super::mix(self.inserted);
@@ -95,30 +90,28 @@ impl<T: Copy> IntervalTree<T> {
         self.root = Some(self.insert_below(self.root, new));
     }
 
-    /// Takes a range out; returns its value if it was there.
     pub(super) fn remove(&mut self, start: &[u8], end: &Upper) -> Option<T> {
         let mut removed = None;
         self.root = self.remove_below(self.root, start, end, &mut removed);
         removed
     }
 
-    /// Calls `found` with the value of every range that holds `key`.
-    pub(super) fn stab(&self, key: &[u8], found: &mut impl FnMut(T)) {
-        self.stab_below(self.root, key, found);
+    pub(super) fn stab(&self, key: &[u8], visit: &mut impl FnMut(T)) {
+        self.stab_below(self.root, key, visit);
     }
 
-    fn stab_below(&self, link: Link<T>, key: &[u8], found: &mut impl FnMut(T)) {
+    fn stab_below(&self, link: Link<T>, key: &[u8], visit: &mut impl FnMut(T)) {
         let Some(at) = link else { return };
         let node = &self.nodes[at];
         if !node.end_max.is_behind(key) {
             return;
         }
-        self.stab_below(node.left, key, found);
+        self.stab_below(node.left, key, visit);
         if &node.start[..] <= key {
             if node.end.is_behind(key) {
-                found(node.value);
+                visit(node.value);
             }
-            self.stab_below(node.right, key, found);
+            self.stab_below(node.right, key, visit);
         }
     }
 
@@ -146,21 +139,21 @@ impl<T: Copy> IntervalTree<T> {
         at
     }
 
-    /// Cuts a subtree into what comes before and what comes after the range at `cut`.
-    fn split(&mut self, link: Link<T>, cut: Slot<Node<T>>) -> (Link<T>, Link<T>) {
+    /// Splits a subtree into the ranges before and after `pivot`.
+    fn split(&mut self, link: Link<T>, pivot: Slot<Node<T>>) -> (Link<T>, Link<T>) {
         let Some(at) = link else { return (None, None) };
         let parts = if order(
-            &self.nodes[cut].start,
-            &self.nodes[cut].end,
+            &self.nodes[pivot].start,
+            &self.nodes[pivot].end,
             &self.nodes[at],
         )
         .is_lt()
         {
-            let (before, after) = self.split(self.nodes[at].left, cut);
+            let (before, after) = self.split(self.nodes[at].left, pivot);
             self.nodes[at].left = after;
             (before, Some(at))
         } else {
-            let (before, after) = self.split(self.nodes[at].right, cut);
+            let (before, after) = self.split(self.nodes[at].right, pivot);
             self.nodes[at].right = before;
             (Some(at), after)
         };
@@ -191,7 +184,7 @@ impl<T: Copy> IntervalTree<T> {
         Some(at)
     }
 
-    /// Joins two subtrees, the first wholly before the second.
+    /// All ranges in `left` must precede those in `right`.
     fn merge(&mut self, left: Link<T>, right: Link<T>) -> Link<T> {
         let (Some(before), Some(after)) = (left, right) else {
             return left.or(right);
@@ -220,15 +213,15 @@ impl<T: Copy> IntervalTree<T> {
             .fold(&node.end, Ord::max)
     }
 
-    /// Panics if order, balance or the ends do not hold; returns the number of ranges.
+    /// Returns the number of ranges.
     pub(super) fn check_invariants(&self) -> usize {
         let mut seen = Vec::new();
         self.check_below(self.root, u64::MAX, &mut seen);
         assert!(
             seen.windows(2).all(|pair| pair[0] < pair[1]),
-            "ranges in the tree are in order and each is there once"
+            "ranges must be sorted and unique"
         );
-        assert_eq!(seen.len(), self.nodes.len(), "every node hangs in the tree");
+        assert_eq!(seen.len(), self.nodes.len(), "every node must be reachable from the root");
         seen.len()
     }
 
@@ -247,7 +240,7 @@ impl<T: Copy> IntervalTree<T> {
         assert_eq!(
             &node.end_max,
             self.largest_end(at),
-            "a node knows the largest end below it"
+            "end_max must be the subtree's largest end"
         );
         self.check_below(node.left, node.priority, seen);
         seen.push((&node.start, &node.end));
@@ -266,7 +259,7 @@ mod tests {
     #[test]
     fn stab_finds_what_a_plain_scan_finds_while_ranges_come_and_go() {
         let mut tree = IntervalTree::new();
-        let mut plain: Vec<(Bytes, Upper, usize)> = Vec::new();
+        let mut model: Vec<(Bytes, Upper, usize)> = Vec::new();
         for step in 0..3000_u64 {
             let draw = super::super::mix(step);
             let start = Bytes::from(vec![(draw % 23) as u8, (draw >> 8) as u8 % 5]);
@@ -274,29 +267,29 @@ mod tests {
                 0 => Upper::Unbounded,
                 length => Upper::Before(Bytes::from(vec![(draw % 23 + length) as u8])),
             };
-            let held = plain.iter().position(|(s, e, _)| (s, e) == (&start, &end));
-            assert_eq!(tree.find(&start, &end), held.map(|at| plain[at].2));
-            match held {
+            let existing = model.iter().position(|(s, e, _)| (s, e) == (&start, &end));
+            assert_eq!(tree.find(&start, &end), existing.map(|at| model[at].2));
+            match existing {
                 Some(at) => {
-                    assert_eq!(tree.remove(&start, &end), Some(plain.swap_remove(at).2));
+                    assert_eq!(tree.remove(&start, &end), Some(model.swap_remove(at).2));
                     assert_eq!(tree.remove(&start, &end), None);
                 }
                 None => {
                     tree.insert(start.clone(), end.clone(), step as usize);
-                    plain.push((start, end, step as usize));
+                    model.push((start, end, step as usize));
                 }
             }
-            assert_eq!(tree.check_invariants(), plain.len());
+            assert_eq!(tree.check_invariants(), model.len());
             let key = [(draw >> 32) as u8 % 32];
             let mut found = Vec::new();
             tree.stab(&key, &mut |value| found.push(value));
-            let mut wanted: Vec<_> = (plain.iter())
+            let mut expected: Vec<_> = (model.iter())
                 .filter(|(start, end, _)| start[..] <= key[..] && end.is_behind(&key))
                 .map(|(_, _, value)| *value)
                 .collect();
             found.sort_unstable();
-            wanted.sort_unstable();
-            assert_eq!(found, wanted);
+            expected.sort_unstable();
+            assert_eq!(found, expected);
         }
     }
 }

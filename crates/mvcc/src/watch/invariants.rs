@@ -1,4 +1,4 @@
-//! What always holds, checked. Tests and the simulator do so after every step.
+//! Invariant checks, which tests and the simulator run after every step.
 
 use std::collections::BTreeMap;
 
@@ -10,11 +10,11 @@ impl WatchHub {
     ///
     /// # Panics
     ///
-    /// When one does not hold; the message says which.
+    /// If an invariant is violated.
     pub fn check_invariants(&self) {
         assert!(
             self.live <= self.view.current_revision(),
-            "the hub shows what the store has"
+            "live revision must not exceed the view's"
         );
         self.targets.check_invariants();
         self.check_places();
@@ -23,20 +23,20 @@ impl WatchHub {
         self.check_timers();
     }
 
-    /// A watcher stands in one place, with its cursor at most the live revision.
+    /// Each watcher is either in its target's synced set or in its stream's lagging set.
     fn check_places(&self) {
         let mut slow = 0;
         for (slot, watcher) in self.watchers.iter() {
             let synced = self.targets[watcher.target].synced.contains(&slot);
             match watcher.position {
-                Position::Synced => assert!(synced, "a synced watcher stands at its target"),
+                Position::Synced => assert!(synced, "synced watcher is missing from its target"),
                 Position::Behind(next) => {
                     let behind = &self.streams[watcher.stream].behind;
                     assert!(
                         !synced,
-                        "a watcher that is behind is not shown what happens"
+                        "lagging watcher is in the synced set"
                     );
-                    assert!(behind.contains(&(next, slot)), "it stands at its stream");
+                    assert!(behind.contains(&(next, slot)), "lagging watcher is missing from its stream");
                     assert!(next <= self.live, "a cursor is at most the live revision");
                     slow += 1;
                 }
@@ -49,9 +49,9 @@ impl WatchHub {
             .sum();
         assert_eq!(
             slow, behind,
-            "only watchers that are behind stand at a stream"
+            "lagging sets have stale entries"
         );
-        assert_eq!(slow, self.counts.slow_watchers, "slow watchers are counted");
+        assert_eq!(slow, self.counts.slow_watchers, "wrong slow watcher count");
     }
 
     /// Streams, watchers and targets point at each other.
@@ -59,12 +59,12 @@ impl WatchHub {
         assert_eq!(
             self.names.len(),
             self.streams.len(),
-            "a stream has one name"
+            "each stream has exactly one ID"
         );
         let mut owned = 0;
-        for (name, slot) in &self.names {
+        for (stream_id, slot) in &self.names {
             let stream = &self.streams[*slot];
-            assert_eq!(stream.id, *name, "a stream is found by its name");
+            assert_eq!(stream.id, *stream_id, "stream is registered under the wrong ID");
             for (id, watcher) in &stream.watchers {
                 let watcher = &self.watchers[*watcher];
                 assert_eq!(
@@ -76,7 +76,7 @@ impl WatchHub {
             owned += stream.watchers.len();
             assert!(
                 stream.behind.len() <= stream.watchers.len(),
-                "those behind are its own"
+                "stream has more lagging watchers than watchers"
             );
         }
         assert_eq!(owned, self.watchers.len(), "every watcher has a stream");
@@ -88,33 +88,32 @@ impl WatchHub {
             assert_eq!(
                 watching.get(&slot),
                 Some(&target.watchers),
-                "a target counts its watchers"
+                "wrong watcher count for target"
             );
             for watcher in &target.synced {
                 let watcher = self
                     .watchers
                     .find(*watcher)
-                    .expect("a target holds live watchers");
+                    .expect("a target lists only existing watchers");
                 assert_eq!(
                     watcher.target, slot,
-                    "a target shows events to its own watchers"
+                    "watcher is listed under the wrong target"
                 );
             }
         }
     }
 
-    /// The turn is that of the streams that have room and a watcher behind.
     fn check_turn(&self) {
         let due = (self.streams.iter())
             .filter(|(_, stream)| stream.is_flowing() && !stream.behind.is_empty())
             .map(|(slot, _)| slot);
         assert!(
             due.eq(self.turn.iter().copied()),
-            "the turn is that of streams with work"
+            "ready set must match the streams that can catch up"
         );
     }
 
-    /// Timers and streams agree, and where a watcher is to be notified there is a timer.
+    /// Timers match streams, and every stream with a `progress_notify` watcher has one.
     fn check_timers(&self) {
         let mut timers = 0;
         for (slot, stream) in self.streams.iter() {
@@ -132,7 +131,7 @@ impl WatchHub {
                 }
                 None => assert!(
                     !watchers.any(|watcher| watcher.notify),
-                    "who asks is notified"
+                    "progress_notify watcher has no timer"
                 ),
             }
         }

@@ -1,49 +1,41 @@
-//! Watching: every change of a key, in order, once, for everybody who asked.
+//! Watches: delivers each change to every matching watcher, exactly once and in order.
 //!
-//! # Theory
+//! # Design
 //!
-//! A **watcher** is a cursor over the history of the store: the next revision it has to see. It
-//! is never a queue. The hub itself is such a cursor, the **live** revision: the newest one it has
-//! shown to the watchers that keep up.
+//! A **watcher** is a cursor into the store's history, not a queue. The hub has its own cursor, the **live**
+//! revision: the newest one delivered to synced watchers.
 //!
-//! * A **synced** watcher has seen all up to the live revision. When the next revision arrives the
-//!   hub finds the watchers that match its keys and hands each a message. The others are not
-//!   touched: their cursor is the hub's.
-//! * A watcher is **behind** when it starts in the past, or when an event for it met a stream
-//!   without room. Then its cursor is written down, and [`WatchHub::poll`] reads pages of history
-//!   for it, a bounded step at a time and stream after stream in turn, until it is synced.
+//! - A **synced** watcher has seen everything up to the live revision and shares the hub's cursor. A new
+//!   revision touches only the watchers that match its keys.
+//! - A watcher is **lagging** if it starts in the past or an event found its stream's window full. It then
+//!   has its own cursor, and [`WatchHub::poll`] serves it from the history until it is synced.
 //!
-//! So what a client does not read costs the cursors of its watchers and nothing more, and nobody
-//! waits for it.
+//! A slow client therefore costs only its cursors and delays nobody.
 //!
-//! Each stream has a window: how many messages and bytes handed out to it have not left the
-//! process. The shell gives room back with [`Input::Room`].
+//! Each stream has a window that limits its unsent messages and bytes. The shell reports sent messages with
+//! [`Input::Room`].
 //!
-//! Watchers of the same keys share a **target**; an event is matched against targets: single keys
-//! in a map, ranges in an interval tree. It is encoded once without and once with the pair it
-//! changed, when somebody wants it so; events that several watchers get alike are joined once; a
-//! message is this body behind a head of its own.
+//! Watchers of the same keys share a **target**. Events are matched against targets: single keys in a map,
+//! ranges in an interval tree. An event is encoded at most twice, with and without its previous pair.
+//! Watchers that receive the same events share one response body.
 //!
 //! # Example
 //!
-//! The store is at revision 7, compacted at 4. Watcher 0 asks for `a` from revision 5, watcher 1
-//! for `a`..`c` from now on. Both are created; 0 is behind at 5, 1 is synced. Revision 8 puts `b`:
-//! it matches the target `a`..`c`, and 1 gets its message. `poll` reads revisions 5 to 8, finds
-//! those that changed `a`, and 0 gets one message with all of them; then 0 is synced. A watcher
-//! from revision 3 would be told `compact_revision` 4, and end.
+//! The store is at revision 7, compacted at 4. Watcher 0 watches `a` from revision 5 and so starts lagging.
+//! Watcher 1 watches `a`..`c` from now on and is synced. Revision 8 puts `b`, which is sent to watcher 1.
+//! `catch_up` reads revisions 5 to 8 and sends watcher 0 all changes of `a` in one response, after which it
+//! is synced. A watcher from revision 3 would be canceled with `compact_revision` 4.
 //!
 //! # Invariants
 //!
-//! * A watcher stands in exactly one place: in the set of its target when synced, among those
-//!   behind of its stream otherwise, with the same cursor.
-//! * A cursor that is written down is at most the live revision.
-//! * All events up to its cursor that a watcher selects are in messages already handed out, and
-//!   none above. This is what a progress notification promises: it is sent only for synced
-//!   watchers, through the same queue.
-//! * A stream is in the turn exactly when it has room and a watcher behind.
+//! - A watcher is either in its target's synced set or, under its cursor, in its stream's lagging set.
+//! - A lagging watcher's cursor is at most the live revision.
+//! - Exactly the matching events before a watcher's cursor have been queued. Progress notifications rely on
+//!   this: they use the same queue and are sent only for synced watchers.
+//! - A stream is ready if and only if it has an open window and a lagging watcher.
 //!
-//! A watcher ended by a compaction is forgotten at once. etcd keeps its number in use, and the
-//! stream without progress notifications, until the client cancels it.
+//! A watcher canceled by compaction is removed immediately. etcd keeps its ID reserved, and sends no progress
+//! notifications on the stream, until the client cancels it.
 //!
 //! Source: etcd v3.7.1, `server/storage/mvcc/watchable_store.go` and
 //! `server/etcdserver/api/v3rpc/watch.go`.
@@ -71,7 +63,7 @@ pub use door::{
 pub use hub::{FRAGMENT_OVERHEAD_BYTES, WatchHub};
 pub use stream::{OutputAmount, StreamId};
 
-/// Spreads the bits of a number: the finalizer of splitmix64, a fixed permutation.
+/// A fixed pseudo-random permutation.
 const fn mix(number: u64) -> u64 {
     let mut mixed = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,4 +1,4 @@
-//! A run of events, each encoded at most once in each of its two forms.
+//! A page of events that caches their encodings, with and without the previous pair.
 
 use bytes::Bytes;
 use kvorum_storage::segment::Damage;
@@ -7,14 +7,11 @@ use crate::{Event, EventBatch, View};
 
 use super::encode::{self, Body};
 
-/// Which events a watcher wants, and how.
+/// The event types and fields that a watcher requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Selection {
-    /// PUT events are wanted.
     pub(super) puts: bool,
-    /// DELETE events are wanted.
     pub(super) deletes: bool,
-    /// Events carry the pair they changed.
     pub(super) previous: bool,
 }
 
@@ -36,10 +33,9 @@ struct Entry {
     with_previous: Option<Bytes>,
 }
 
-/// The events of the revisions from `from` up to, but not including, `next`, in order.
+/// The events of revisions `from..next`, in order.
 ///
-/// A page lives as long as it is useful: an event that just happened is one for all watchers, and
-/// a page of history serves every stream that is as far behind.
+/// A live revision's page is shared by all watchers, a history page by all streams at that position.
 #[derive(Debug)]
 pub(super) struct Page {
     from: i64,
@@ -48,13 +44,13 @@ pub(super) struct Page {
 }
 
 impl Page {
-    /// Puts whole revisions, all of them in `from..next`, into a page.
+    /// All batches must be within `from..next`.
     pub(super) fn new(from: i64, next: i64, batches: &[EventBatch]) -> Self {
         let mut entries = Vec::with_capacity(batches.iter().map(|batch| batch.events.len()).sum());
         for batch in batches {
             assert!(
                 (from..next).contains(&batch.revision),
-                "history answers with what was asked"
+                "batch is outside the page's revision range"
             );
             entries.extend(batch.events.iter().map(|event| Entry {
                 revision: batch.revision,
@@ -70,47 +66,42 @@ impl Page {
         }
     }
 
-    /// Whether a watcher that waits for `revision` finds it here.
     pub(super) fn covers(&self, revision: i64) -> bool {
         (self.from..self.next).contains(&revision)
     }
 
-    /// The revision that follows the page.
     pub(super) fn next(&self) -> i64 {
         self.next
     }
 
-    /// How many events there are.
     pub(super) fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// The key of each event, in order; its place is its number in this list.
     pub(super) fn keys(&self) -> impl Iterator<Item = &[u8]> {
         self.entries.iter().map(|entry| entry.event.record.key())
     }
 
-    /// The revision of the event at `place`.
-    pub(super) fn revision(&self, place: usize) -> i64 {
-        self.entries[place].revision
+    pub(super) fn revision(&self, index: usize) -> i64 {
+        self.entries[index].revision
     }
 
-    /// The events at `places` that `selection` wants, joined; nothing when it wants none of them.
+    /// Encodes the given events that pass the filter. Returns `None` if none do.
     ///
     /// # Errors
     ///
-    /// [`Damage`] when a previous pair lies in a file that is damaged.
+    /// [`Damage`] if a previous pair's segment is corrupt.
     pub(super) fn body(
         &mut self,
-        places: &[usize],
-        selection: Selection,
+        event_indices: &[usize],
+        filter: Selection,
         view: &View,
     ) -> Result<Option<Body>, Damage> {
-        let mut events = Vec::with_capacity(places.len());
-        for place in places {
-            let entry = &mut self.entries[*place];
-            if selection.wants(&entry.event) {
-                events.push(entry.encoded(selection.previous, view)?);
+        let mut events = Vec::with_capacity(event_indices.len());
+        for index in event_indices {
+            let entry = &mut self.entries[*index];
+            if filter.wants(&entry.event) {
+                events.push(entry.encoded(filter.previous, view)?);
             }
         }
         Ok(Body::join(&events))
@@ -118,10 +109,10 @@ impl Page {
 }
 
 impl Entry {
-    fn encoded(&mut self, previous: bool, view: &View) -> Result<Bytes, Damage> {
+    fn encoded(&mut self, with_prev_kv: bool, view: &View) -> Result<Bytes, Damage> {
         let event = &self.event;
-        // The first put of a key has no pair before it: its two forms are one.
-        if !previous || event.is_create() {
+        // A create has no previous pair, so both encodings are the same.
+        if !with_prev_kv || event.is_create() {
             let plain = self
                 .plain
                 .get_or_insert_with(|| encode::event_field(event, None));

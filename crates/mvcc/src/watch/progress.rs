@@ -1,4 +1,4 @@
-//! Time: notifications for idle watchers, streams without a leader.
+//! Timers: progress notifications, and ending streams after the leader is lost.
 
 use std::time::Duration;
 
@@ -9,23 +9,20 @@ use super::hub::{NO_WATCHER, WatchHub};
 use super::slots::Slot;
 use super::stream::{Position, Stream, StreamId};
 
-/// The random part of the progress interval is less than this part of it.
+/// Jitter is less than the progress interval divided by this.
 const JITTER_PART: u64 = 10;
 
-/// What is known of a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Leader {
-    /// There is one.
     Known,
-    /// There is none.
     Missing {
-        /// When the streams that require one end; nothing when they have ended.
+        /// When to end the streams that require a leader; `None` if that is already done.
         deadline: Option<Moment>,
     },
 }
 
 impl WatchHub {
-    /// When the next [`super::Input::Tick`] is due; nothing while nobody waits for the time.
+    /// Returns when the next [`super::Input::Tick`] is due, or `None` if no timer is set.
     pub fn next_deadline(&self) -> Option<Moment> {
         let timer = self.timers.first().map(|(at, _)| *at);
         let leader = match self.leader {
@@ -35,7 +32,6 @@ impl WatchHub {
         timer.into_iter().chain(leader).min()
     }
 
-    /// Does what is due.
     pub(super) fn tick(&mut self) {
         while let Some((at, stream)) = self.timers.first().copied() {
             if at > self.now {
@@ -55,7 +51,7 @@ impl WatchHub {
         }
     }
 
-    /// Answers for the whole stream, or not at all.
+    /// Responds only if all watchers of the stream are synced.
     ///
     /// Source: etcd v3.7.1, `server/storage/mvcc/watchable_store.go` (`progressIfSync`).
     pub(super) fn progress_requested(&mut self, stream: StreamId) {
@@ -76,7 +72,7 @@ impl WatchHub {
         }
     }
 
-    /// Begins to notify the idle watchers of a stream, unless that has begun.
+    /// Does nothing if the timer is already running.
     pub(super) fn start_timer(&mut self, slot: Slot<Stream>) {
         if self.streams[slot].progress_at.is_none() {
             let at = self.now + self.progress_interval();
@@ -85,30 +81,29 @@ impl WatchHub {
         }
     }
 
-    /// The interval with its random part, new for each use: clients that came together are not
-    /// notified together.
+    /// Jitter spreads out the notifications of clients that connected together.
     fn progress_interval(&mut self) -> Duration {
         let interval = match self.config.progress_interval {
             Duration::ZERO => PROGRESS_INTERVAL_DEFAULT,
             interval => interval.max(PROGRESS_INTERVAL_MIN),
         };
         self.draws += 1;
-        let chance = super::mix(self.config.seed ^ super::mix(self.draws));
+        let random = super::mix(self.config.seed ^ super::mix(self.draws));
         let jitter_max = u64::try_from(interval.as_nanos()).unwrap_or(u64::MAX) / JITTER_PART;
-        interval + Duration::from_nanos(chance % jitter_max)
+        interval + Duration::from_nanos(random % jitter_max)
     }
 
-    /// Notifies the watchers of a stream that asked for it, are synced and got no event since the
-    /// last time, as far as there is room; the others wait for the next time.
+    /// Notifies synced `progress_notify` watchers that got no event in this interval. Skips them if the
+    /// window is full.
     fn notify_idle(&mut self, stream: Slot<Stream>) {
         let watchers: Vec<_> = self.streams[stream].watchers.values().copied().collect();
-        let mut wanted = false;
+        let mut needs_timer = false;
         for slot in watchers {
             let watcher = &mut self.watchers[slot];
             if !watcher.notify {
                 continue;
             }
-            wanted = true;
+            needs_timer = true;
             let was_idle = std::mem::replace(&mut watcher.idle, true);
             let synced = watcher.position == Position::Synced && watcher.promise_from <= self.live;
             if was_idle && synced && self.streams[stream].is_flowing() {
@@ -116,13 +111,12 @@ impl WatchHub {
                 self.send(stream, MessageKind::Progress, &notification, None);
             }
         }
-        if wanted {
+        if needs_timer {
             self.start_timer(stream);
         }
     }
 
-    /// The term or the leader changed. Streams that require a leader end when it is missing for
-    /// long; when one is found in time nothing happens.
+    /// Starts or clears the deadline for streams that require a leader.
     ///
     /// Source: etcd v3.7.1, `server/etcdserver/api/v3rpc/interceptor.go` (`monitorLeader`).
     pub(super) fn leadership(&mut self, term: Term, has_leader: bool) {

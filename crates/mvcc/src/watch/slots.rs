@@ -1,19 +1,17 @@
-//! Places with stable numbers: what watchers, streams and targets use to point at each other.
+//! A slab with typed keys, through which watchers, streams and targets refer to each other.
 //!
-//! A slot is a number with the type of what lies there, four bytes long, and a lookup is one array
-//! access: with tens of thousands of watchers per event that is what a message costs. A slot is
-//! only as good as its holder's bookkeeping (a place is used again after `remove`), so slots never
-//! leave the hub; `check_invariants` proves that every one held points at its owner.
+//! A lookup is one array access, which matters with tens of thousands of watchers per event. Keys are reused
+//! after `remove`, so they never leave the hub. `check_invariants` verifies that none is stale.
 
 use std::cmp::Ordering;
 use std::fmt;
 use std::marker::PhantomData;
 
-/// The place of one `T` in a [`Slots`].
+/// The index of a `T` in a [`Slots`].
 pub(super) struct Slot<T>(u32, PhantomData<fn() -> T>);
 
 impl<T> Slot<T> {
-    /// The smallest slot, for the lower end of a range of pairs.
+    /// The smallest key, for range queries over tuples.
     pub(super) const MIN: Self = Self(0, PhantomData);
 }
 
@@ -51,7 +49,7 @@ impl<T> fmt::Debug for Slot<T> {
     }
 }
 
-/// Values with stable places; the place of a removed value is used again.
+/// Values with stable keys. The key of a removed value is reused.
 #[derive(Debug)]
 pub(super) struct Slots<T> {
     cells: Vec<Option<T>>,
@@ -59,7 +57,6 @@ pub(super) struct Slots<T> {
 }
 
 impl<T> Slots<T> {
-    /// No value yet.
     pub(super) const fn new() -> Self {
         Self {
             cells: Vec::new(),
@@ -67,18 +64,16 @@ impl<T> Slots<T> {
         }
     }
 
-    /// Puts `value` at a free place.
     pub(super) fn insert(&mut self, value: T) -> Slot<T> {
-        if let Some(place) = self.free.pop() {
-            self.cells[place as usize] = Some(value);
-            return Slot(place, PhantomData);
+        if let Some(index) = self.free.pop() {
+            self.cells[index as usize] = Some(value);
+            return Slot(index, PhantomData);
         }
-        let place = u32::try_from(self.cells.len()).expect("memory ends before 2^32 values");
+        let index = u32::try_from(self.cells.len()).expect("slab has fewer than 2^32 values");
         self.cells.push(Some(value));
-        Slot(place, PhantomData)
+        Slot(index, PhantomData)
     }
 
-    /// Takes the value at `slot` out.
     pub(super) fn remove(&mut self, slot: Slot<T>) -> T {
         let value = self.cells[slot.0 as usize]
             .take()
@@ -87,20 +82,18 @@ impl<T> Slots<T> {
         value
     }
 
-    /// The value at `slot`, or nothing when the place is free.
     pub(super) fn find(&self, slot: Slot<T>) -> Option<&T> {
         self.cells.get(slot.0 as usize)?.as_ref()
     }
 
-    /// All values with their slots, by place.
+    /// Iterates in key order.
     pub(super) fn iter(&self) -> impl Iterator<Item = (Slot<T>, &T)> {
-        self.cells.iter().enumerate().filter_map(|(place, cell)| {
+        self.cells.iter().enumerate().filter_map(|(index, cell)| {
             cell.as_ref()
-                .map(|value| (Slot(place as u32, PhantomData), value))
+                .map(|value| (Slot(index as u32, PhantomData), value))
         })
     }
 
-    /// How many values there are.
     pub(super) fn len(&self) -> usize {
         self.cells.len() - self.free.len()
     }

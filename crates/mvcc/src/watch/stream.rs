@@ -1,4 +1,4 @@
-//! One client's stream, and one watcher on it.
+//! Per-stream and per-watcher state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -9,7 +9,7 @@ use super::page::Selection;
 use super::slots::Slot;
 use super::targets::Target;
 
-/// Names a stream between the hub and the shell. The shell never uses a number twice.
+/// Identifies a watch stream. The shell never reuses an ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId(pub u64);
 
@@ -19,56 +19,47 @@ impl fmt::Display for StreamId {
     }
 }
 
-/// An amount of output: the window of a stream, or how much of it is in use or was sent.
+/// A number of messages and bytes: a stream's window, or the used or freed part of it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OutputAmount {
     /// Messages.
     pub messages: usize,
-    /// Bytes of messages, without the framing around them.
+    /// Bytes, excluding framing.
     pub bytes: usize,
 }
 
-/// Where a watcher stands in the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Position {
-    /// It has seen all the hub has seen. Its cursor is the revision the hub sees next, and is
-    /// written nowhere: an event costs a watcher nothing unless it matches.
+    /// Shares the hub's cursor, so events that do not match cost nothing.
     Synced,
-    /// This revision, which the hub has seen, is the next one for it.
+    /// Needs this revision next, which the hub has already passed.
     Behind(i64),
 }
 
-/// One watcher: a cursor over the history and what it selects.
 #[derive(Debug)]
 pub(super) struct Watcher {
-    /// Its stream.
     pub(super) stream: Slot<Stream>,
-    /// Its number on the stream.
+    /// Unique within the stream.
     pub(super) id: i64,
-    /// The keys it watches.
     pub(super) target: Slot<Target>,
-    /// The events of these keys that it wants.
     pub(super) selection: Selection,
-    /// The cursor. `Synced` stands in the target's set, `Behind` in the stream's.
+    /// A synced watcher is listed in its target, a lagging one in its stream.
     pub(super) position: Position,
-    /// Events below this revision are not for it.
+    /// The first revision to deliver.
     pub(super) start: i64,
-    /// The lowest revision a progress notification may name: from then on it waits for nothing
-    /// that lies in the future.
+    /// No progress is reported below this revision, which matters for watchers that start in the future.
     pub(super) promise_from: i64,
     /// Large messages may be split.
     pub(super) fragment: bool,
-    /// It wants a notification when nothing happens for a while.
     pub(super) notify: bool,
-    /// No event was sent since the last turn of the stream's progress timer.
+    /// No event was sent since the progress timer last fired.
     pub(super) idle: bool,
 }
 
 impl Watcher {
-    /// The next revision it has to see while the hub has seen those up to `live`.
-    pub(super) fn cursor(&self, live: i64) -> i64 {
+    pub(super) fn cursor(&self, live_revision: i64) -> i64 {
         match self.position {
-            Position::Synced => live + 1,
+            Position::Synced => live_revision + 1,
             Position::Behind(next) => next,
         }
     }
@@ -77,26 +68,23 @@ impl Watcher {
 /// One stream: many watchers and the window they share.
 #[derive(Debug)]
 pub(super) struct Stream {
-    /// Its name outside.
     pub(super) id: StreamId,
-    /// It ends when there is no leader for long.
     pub(super) requires_leader: bool,
-    /// Its watchers by their number.
+    /// By watch ID.
     pub(super) watchers: BTreeMap<i64, Slot<Watcher>>,
-    /// Where the search for an unused number begins.
+    /// Where the search for an unused watch ID starts.
     pub(super) id_next: i64,
-    /// The watchers that are behind, by their cursor.
+    /// Ordered by cursor.
     pub(super) behind: BTreeSet<(i64, Slot<Watcher>)>,
-    /// When idle watchers are notified next; the hub's timers hold it too.
+    /// Time of the next progress notification. Mirrored in the hub's timers.
     pub(super) progress_at: Option<Moment>,
     window: OutputAmount,
-    /// Handed out and not yet reported as gone.
+    /// Queued, but not yet reported as sent.
     held: OutputAmount,
     flowing: bool,
 }
 
 impl Stream {
-    /// A stream without watchers that may hold `window`.
     pub(super) fn new(id: StreamId, window: OutputAmount, requires_leader: bool) -> Self {
         Self {
             id,
@@ -111,13 +99,11 @@ impl Stream {
         }
     }
 
-    /// Whether it takes events. It stops when the window is full and begins again when half of it
-    /// is free: history is then read for a good many messages at once.
+    /// The window closes when full and reopens when half empty, so that history is read in large batches.
     pub(super) fn is_flowing(&self) -> bool {
         self.flowing
     }
 
-    /// A message was handed out.
     pub(super) fn hold(&mut self, bytes: usize) {
         self.held.messages += 1;
         self.held.bytes += bytes;
@@ -126,19 +112,17 @@ impl Stream {
         }
     }
 
-    /// Some of what was handed out is gone.
-    pub(super) fn let_go(&mut self, gone: OutputAmount) {
-        self.held.messages = self.held.messages.saturating_sub(gone.messages);
-        self.held.bytes = self.held.bytes.saturating_sub(gone.bytes);
+    pub(super) fn let_go(&mut self, sent: OutputAmount) {
+        self.held.messages = self.held.messages.saturating_sub(sent.messages);
+        self.held.bytes = self.held.bytes.saturating_sub(sent.bytes);
         self.flowing |= self.held.messages <= self.window.messages / 2
             && self.held.bytes <= self.window.bytes / 2;
     }
 
-    /// Picks the number for a new watcher: the `wanted` one, or an unused one for 0. Nothing when
-    /// the wanted one is in use.
-    pub(super) fn choose_id(&mut self, wanted: i64) -> Option<i64> {
-        if wanted != 0 {
-            return (!self.watchers.contains_key(&wanted)).then_some(wanted);
+    /// Returns `requested`, or an unused ID for 0. Returns `None` if the requested ID is taken.
+    pub(super) fn choose_id(&mut self, requested: i64) -> Option<i64> {
+        if requested != 0 {
+            return (!self.watchers.contains_key(&requested)).then_some(requested);
         }
         while self.watchers.contains_key(&self.id_next) {
             self.id_next += 1;

@@ -1,4 +1,4 @@
-//! What is watched: each distinct key or range once, however many watchers share it.
+//! The distinct keys and ranges that are being watched.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -11,20 +11,20 @@ use super::interval_tree::{IntervalTree, Upper};
 use super::slots::{Slot, Slots};
 use super::stream::Watcher;
 
-/// The keys that the two fields of a create request name; nothing when there can be none.
+/// Returns `None` if the range is empty.
 ///
 /// An empty key stands for the smallest one.
 ///
 /// Source: etcd v3.7.1, `server/etcdserver/api/v3rpc/watch.go` (`recvLoop`).
 pub(super) fn watched(key: &[u8], range_end: &[u8]) -> Option<Interval> {
     let start = if key.is_empty() { &[0] } else { key };
-    // Copied: a slice of a request would keep the whole request in memory as long as the watcher.
+    // Copy, because a slice would keep the whole request alive as long as the watcher.
     let start = Bytes::copy_from_slice(start);
     let interval = Interval::from_wire(start, Bytes::copy_from_slice(range_end));
     (!interval.is_empty()).then_some(interval)
 }
 
-/// Intervals with a value each, searched by a key in them: single keys in a map, ranges in a tree.
+/// Finds the intervals that contain a key. Single keys are in a map, ranges in a tree.
 #[derive(Debug)]
 pub(super) struct Index<T> {
     keys: BTreeMap<Bytes, T>,
@@ -32,7 +32,6 @@ pub(super) struct Index<T> {
 }
 
 impl<T: Copy> Index<T> {
-    /// No interval yet.
     pub(super) const fn new() -> Self {
         Self {
             keys: BTreeMap::new(),
@@ -40,7 +39,7 @@ impl<T: Copy> Index<T> {
         }
     }
 
-    /// Adds an interval that is not there yet.
+    /// The interval must not be in the index yet.
     pub(super) fn insert(&mut self, interval: &Interval, value: T) {
         match upper(interval) {
             None => {
@@ -50,12 +49,11 @@ impl<T: Copy> Index<T> {
         }
     }
 
-    /// Calls `found` with the value of every interval that holds `key`.
-    pub(super) fn matching(&self, key: &[u8], mut found: impl FnMut(T)) {
+    pub(super) fn matching(&self, key: &[u8], mut visit: impl FnMut(T)) {
         if let Some(value) = self.keys.get(key) {
-            found(*value);
+            visit(*value);
         }
-        self.ranges.stab(key, &mut found);
+        self.ranges.stab(key, &mut visit);
     }
 
     fn find(&self, interval: &Interval) -> Option<T> {
@@ -78,7 +76,7 @@ impl<T: Copy> Index<T> {
     }
 }
 
-/// The end of a range; nothing for a single key.
+/// Returns `None` for a single key.
 fn upper(interval: &Interval) -> Option<Upper> {
     match &interval.end {
         End::Single => None,
@@ -87,21 +85,19 @@ fn upper(interval: &Interval) -> Option<Upper> {
     }
 }
 
-/// One distinct interval and who watches it.
+/// A watched interval and its watchers.
 #[derive(Debug)]
 pub(super) struct Target {
-    /// The keys.
     pub(super) interval: Interval,
-    /// The watchers that wait for the next revision. Those that are behind stand at their stream
-    /// instead, so that a stuck stream costs an event nothing.
+    /// Lagging watchers are listed in their stream instead, so a stalled stream adds no cost per event.
     pub(super) synced: BTreeSet<Slot<Watcher>>,
-    /// How many watchers there are, behind or not; never zero.
+    /// Includes lagging watchers. Never zero.
     pub(super) watchers: usize,
 }
 
 /// All targets.
 ///
-/// Invariant: a target is in the index under its interval exactly as long as it has a watcher.
+/// A target exists and is indexed exactly as long as it has a watcher.
 #[derive(Debug)]
 pub(super) struct Targets {
     all: Slots<Target>,
@@ -109,7 +105,6 @@ pub(super) struct Targets {
 }
 
 impl Targets {
-    /// Nothing is watched.
     pub(super) const fn new() -> Self {
         Self {
             all: Slots::new(),
@@ -117,7 +112,7 @@ impl Targets {
         }
     }
 
-    /// Adds a watcher to the target of `interval`, which is made when it is the first one.
+    /// Increments the watcher count of the interval's target, creating the target if needed.
     pub(super) fn acquire(&mut self, interval: Interval) -> Slot<Target> {
         let slot = self.index.find(&interval).unwrap_or_else(|| {
             let target = Target {
@@ -133,7 +128,7 @@ impl Targets {
         slot
     }
 
-    /// Takes a watcher from a target, which goes with its last one.
+    /// Decrements the watcher count, and removes the target at zero.
     pub(super) fn release(&mut self, slot: Slot<Target>) {
         let target = &mut self.all[slot];
         target.watchers -= 1;
@@ -143,12 +138,10 @@ impl Targets {
         }
     }
 
-    /// Calls `found` with every target that holds `key`.
-    pub(super) fn matching(&self, key: &[u8], found: impl FnMut(Slot<Target>)) {
-        self.index.matching(key, found);
+    pub(super) fn matching(&self, key: &[u8], visit: impl FnMut(Slot<Target>)) {
+        self.index.matching(key, visit);
     }
 
-    /// All targets.
     pub(super) fn iter(&self) -> impl Iterator<Item = (Slot<Target>, &Target)> {
         self.all.iter()
     }
@@ -166,7 +159,7 @@ impl Targets {
                 Some(slot),
                 "a target is found by its interval"
             );
-            assert!(target.watchers > 0, "a target goes with its last watcher");
+            assert!(target.watchers > 0, "target has no watchers");
         }
     }
 }

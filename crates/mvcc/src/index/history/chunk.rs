@@ -1,12 +1,10 @@
-//! Neighbouring changes of a key in one piece of memory, with room for those to come.
+//! Consecutive changes of one key in a shared, append-only buffer.
 //!
-//! A new change is written into a *cell* behind the newest one, although views hold the same piece: each holder has its
-//! own count of changes and does not look behind them, and a cell is written once. So nothing is copied, and nothing
-//! that a view shows is touched. Two holders may both go on from the same piece: the one that comes second finds the
-//! cell taken, and has to begin a piece of its own.
+//! The writer appends to a buffer even while views share it. Each cell is written once and each holder reads
+//! only its own slot range, so nothing is copied. If two holders append at the same position, the second
+//! finds the cell taken and starts a new buffer.
 //!
-//! The first change of a piece is held whole, the others as what is new of them, which mostly is where they are and how
-//! large the pair became.
+//! The first change is stored in full, the others as deltas: mainly revision and size.
 
 use std::sync::{Arc, OnceLock};
 
@@ -14,8 +12,7 @@ use kvorum_proto::ids::LeaseId;
 
 use crate::{Change, Revision};
 
-/// The cells of a piece of each size. With the rest of it they fill 96, 192, 384 and 1,024 bytes, which allocators do
-/// not round up.
+/// Cells per buffer size. The buffers take 96, 192, 384 and 1,024 bytes, which allocators do not round up.
 const SMALLEST: usize = 2;
 const SMALL: usize = 8;
 const LARGE: usize = 20;
@@ -30,7 +27,7 @@ const fn piece_bytes<const CELLS: usize>() -> usize {
     reference_counts + size_of::<Piece<[OnceLock<Row>; CELLS]>>()
 }
 
-/// Marks a tombstone; no piece has so many changes.
+/// Marks a tombstone in `generation_start`. No buffer has this many slots.
 const TOMBSTONE: u16 = u16::MAX;
 
 /// Ascending changes of one key, at least one.
@@ -40,21 +37,19 @@ pub(crate) struct Chunk {
     pub(super) held: Held,
 }
 
-/// Which places of a piece a holder has; not none.
+/// The slots of a buffer that one holder can see. Never empty.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Held {
-    /// Place 0 is the first change, place 1 the first cell.
+    /// Slot 0 is the first change, slot 1 the first cell.
     from: u8,
     until: u8,
 }
 
 impl Held {
-    /// Number of changes.
     pub(super) fn len(self) -> usize {
         usize::from(self.until - self.from)
     }
 
-    /// Without so many at the front, fewer than there are.
     pub(super) fn without_first(self, count: usize) -> Self {
         assert!(count < self.len(), "a chunk is not empty");
         let from = self.from + count as u8;
@@ -62,44 +57,43 @@ impl Held {
     }
 }
 
-/// Memory of changes; see the module.
+/// An append-only buffer of changes, shared with views.
 #[derive(Debug)]
 pub(crate) struct Piece<Cells: ?Sized = [OnceLock<Row>]> {
     first: Change,
     cells: Cells,
 }
 
-/// A change that follows from those before it, and has the lease of the first one if it is no tombstone.
+/// A change encoded relative to the earlier ones. A put has the lease of the buffer's first change.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Row {
-    /// How far the store revision is above that of the first change.
+    /// Revision minus that of the buffer's first change.
     above_first: u32,
     stored_bytes: u32,
     sub: u16,
-    /// The place of the oldest change of its incarnation that the piece has.
+    /// The first slot of the same generation in this buffer.
     began: u16,
 }
 
 impl Chunk {
-    /// One change, and room for so many in all, or as many as a piece may have.
-    pub(super) fn with_room(first: Change, changes: usize) -> Self {
-        let piece = if changes <= 1 + SMALLEST {
+    /// The capacity is capped at the largest buffer size.
+    pub(super) fn with_room(first: Change, capacity: usize) -> Self {
+        let piece = if capacity <= 1 + SMALLEST {
             piece::<SMALLEST>(first)
-        } else if changes <= 1 + SMALL {
+        } else if capacity <= 1 + SMALL {
             piece::<SMALL>(first)
-        } else if changes <= 1 + LARGE {
+        } else if capacity <= 1 + LARGE {
             piece::<LARGE>(first)
         } else {
             piece::<LARGEST>(first)
         };
-        let held = Held { from: 0, until: 1 };
-        Chunk { piece, held }
+        let slots = Held { from: 0, until: 1 };
+        Chunk { piece, held: slots }
     }
 
-    /// Some changes, ascending and not none, and room for so many in all; `None` when they do not follow from the first
-    /// of them.
-    pub(super) fn of(mut changes: impl Iterator<Item = Change>, room: usize) -> Option<Self> {
-        let mut chunk = Chunk::with_room(changes.next()?, room);
+    /// Returns `None` if `changes` is empty or cannot be delta-encoded.
+    pub(super) fn of(mut changes: impl Iterator<Item = Change>, capacity: usize) -> Option<Self> {
+        let mut chunk = Chunk::with_room(changes.next()?, capacity);
         for change in changes {
             chunk.held = chunk.piece.push(chunk.held, &change)?;
         }
@@ -113,121 +107,115 @@ fn piece<const CELLS: usize>(first: Change) -> Arc<Piece> {
 }
 
 impl Piece {
-    /// The oldest change of a holder.
-    pub(super) fn oldest(&self, held: Held) -> Change {
-        self.at(held.from.into())
+    pub(super) fn oldest(&self, slots: Held) -> Change {
+        self.at(slots.from.into())
     }
 
-    /// The newest change of a holder.
-    pub(super) fn newest(&self, held: Held) -> Change {
-        self.at(usize::from(held.until) - 1)
+    pub(super) fn newest(&self, slots: Held) -> Change {
+        self.at(usize::from(slots.until) - 1)
     }
 
-    /// The changes of a holder, ascending.
-    pub(super) fn changes(&self, held: Held) -> impl Iterator<Item = Change> {
-        (held.from..held.until).map(|place| self.at(place.into()))
+    pub(super) fn changes(&self, slots: Held) -> impl Iterator<Item = Change> {
+        (slots.from..slots.until).map(|slot| self.at(slot.into()))
     }
 
-    /// How many changes at the front are as asked; those behind are not.
-    pub(super) fn count_while(&self, held: Held, is_asked: impl Fn(&Change) -> bool) -> usize {
-        let (mut low, mut high) = (usize::from(held.from), usize::from(held.until));
+    /// Like `slice::partition_point`.
+    pub(super) fn count_while(&self, slots: Held, predicate: impl Fn(&Change) -> bool) -> usize {
+        let (mut low, mut high) = (usize::from(slots.from), usize::from(slots.until));
         while low < high {
             let middle = low.midpoint(high);
-            if is_asked(&self.at(middle)) {
+            if predicate(&self.at(middle)) {
                 low = middle + 1;
             } else {
                 high = middle;
             }
         }
-        low - usize::from(held.from)
+        low - usize::from(slots.from)
     }
 
-    /// The newest change at or below a place in history.
-    pub(super) fn floor(&self, held: Held, at: Revision) -> Option<Change> {
-        let count = self.count_while(held, |change| change.mod_revision() <= at);
+    /// The newest change at or below `at`.
+    pub(super) fn floor(&self, slots: Held, at: Revision) -> Option<Change> {
+        let count = self.count_while(slots, |change| change.mod_revision() <= at);
         let before = count.checked_sub(1)?;
-        Some(self.at(usize::from(held.from) + before))
+        Some(self.at(usize::from(slots.from) + before))
     }
 
-    /// Whether there is no cell behind the changes of a holder.
-    pub(super) fn is_full(&self, held: Held) -> bool {
-        usize::from(held.until) > self.cells.len()
+    pub(super) fn is_full(&self, slots: Held) -> bool {
+        usize::from(slots.until) > self.cells.len()
     }
 
-    /// Adds a change after all others; `None` when it does not follow from them or no cell is free.
-    pub(super) fn push(&self, held: Held, change: &Change) -> Option<Held> {
-        let place = usize::from(held.until);
-        let cell = self.cells.get(place - 1)?;
-        cell.set(self.row(place, change)?).ok()?;
-        let until = held.until + 1;
-        Some(Held { until, ..held })
+    /// Returns the extended range, or `None` if the change cannot be delta-encoded or the next cell is not
+    /// free.
+    pub(super) fn push(&self, slots: Held, change: &Change) -> Option<Held> {
+        let slot = usize::from(slots.until);
+        let cell = self.cells.get(slot - 1)?;
+        cell.set(self.row(slot, change)?).ok()?;
+        let until = slots.until + 1;
+        Some(Held { until, ..slots })
     }
 
-    /// The same changes with more room; `None` when there is no larger piece, or they do not follow from the first of
-    /// them.
-    pub(super) fn grown(&self, held: Held) -> Option<Chunk> {
+    /// Returns `None` if this is the largest size or the changes cannot be delta-encoded again.
+    pub(super) fn grown(&self, slots: Held) -> Option<Chunk> {
         if self.cells.len() == LARGEST {
             return None;
         }
-        Chunk::of(self.changes(held), held.len() + 1)
+        Chunk::of(self.changes(slots), slots.len() + 1)
     }
 
-    /// The change at a place that is written.
-    fn at(&self, place: usize) -> Change {
-        match place {
+    fn at(&self, slot: usize) -> Change {
+        match slot {
             0 => self.first,
-            _ => self.change(place, self.written(place)),
+            _ => self.change(slot, self.written(slot)),
         }
     }
 
-    fn written(&self, place: usize) -> &Row {
-        let row = self.cells[place - 1].get();
-        row.expect("a holder looks at cells that it knows to be written")
+    fn written(&self, slot: usize) -> &Row {
+        let row = self.cells[slot - 1].get();
+        row.expect("slots within a holder's range are initialized")
     }
 
-    /// The change that a row is of.
-    fn change(&self, place: usize, row: &Row) -> Change {
+    fn change(&self, slot: usize, delta: &Row) -> Change {
         let first = &self.first;
         let at = Revision {
-            main: self.main(row),
-            sub: i64::from(row.sub),
+            main: self.main(delta),
+            sub: i64::from(delta.sub),
         };
-        let began = usize::from(row.began);
-        let since = (place as i64) - (began as i64);
-        let (create, version) = match row.began {
-            TOMBSTONE => return Change::new(at, 0, 0, LeaseId(0), row.stored_bytes),
+        let generation_start = usize::from(delta.began);
+        let since = (slot as i64) - (generation_start as i64);
+        let (create, version) = match delta.began {
+            TOMBSTONE => return Change::new(at, 0, 0, LeaseId(0), delta.stored_bytes),
             0 => (first.create_revision(), first.version() + since),
             _ if since == 0 => (at.main, 1),
-            _ => (self.main(self.written(began)), 1 + since),
+            _ => (self.main(self.written(generation_start)), 1 + since),
         };
-        Change::new(at, create, version, first.lease(), row.stored_bytes)
+        Change::new(at, create, version, first.lease(), delta.stored_bytes)
     }
 
-    fn main(&self, row: &Row) -> i64 {
-        self.first.mod_revision().main + i64::from(row.above_first)
+    fn main(&self, delta: &Row) -> i64 {
+        self.first.mod_revision().main + i64::from(delta.above_first)
     }
 
-    /// What is new of a change at a place; `None` when more than that is.
-    fn row(&self, place: usize, change: &Change) -> Option<Row> {
+    /// Returns `None` if a delta cannot represent the change.
+    fn row(&self, slot: usize, change: &Change) -> Option<Row> {
         let at = change.mod_revision();
-        let row = Row {
+        let delta = Row {
             above_first: u32::try_from(at.main - self.first.mod_revision().main).ok()?,
             stored_bytes: u32::try_from(change.stored_bytes()).ok()?,
             sub: u16::try_from(at.sub).ok()?,
             began: if change.is_tombstone() {
                 TOMBSTONE
             } else {
-                self.began(place)
+                self.began(slot)
             },
         };
-        (self.change(place, &row) == *change).then_some(row)
+        (self.change(slot, &delta) == *change).then_some(delta)
     }
 
-    /// Where the incarnation begins that a put at a place belongs to.
-    fn began(&self, place: usize) -> u16 {
-        let before = place - 1;
+    /// The first slot of the generation that a put at `slot` belongs to.
+    fn began(&self, slot: usize) -> u16 {
+        let before = slot - 1;
         if self.at(before).is_tombstone() {
-            return place as u16;
+            return slot as u16;
         }
         match before {
             0 => 0,

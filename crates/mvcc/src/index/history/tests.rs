@@ -2,15 +2,13 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// What is done to a history.
 #[derive(Clone, Debug)]
 enum Step {
-    /// A change so many revisions later; of numbers that fit the short form or not.
+    /// Appends an arbitrary change.
     Push {
         later: i64,
         fits: bool,
     },
-    /// The pair is written again so many revisions later.
     Again {
         later: i64,
         stored_bytes: u32,
@@ -18,18 +16,17 @@ enum Step {
     Delete {
         later: i64,
     },
-    /// A put of a later sub revision, which begins an incarnation behind a delete and goes on otherwise.
+    /// A put with a nonzero sub revision. Starts a new generation after a delete.
     Put {
         sub: i64,
         lease: i64,
     },
-    /// Forgets what is before the change of this number, and it too if asked.
     Forget {
         number: usize,
         itself: bool,
     },
     Snapshot,
-    /// Goes on from an earlier snapshot.
+    /// Continues from an earlier snapshot.
     Return {
         number: prop::sample::Index,
     },
@@ -59,8 +56,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     })
 }
 
-fn change(main: i64, fits: bool) -> Change {
-    let version = if fits { 1 } else { i64::from(u32::MAX) + 1 };
+fn change(main: i64, fits_inline: bool) -> Change {
+    let version = if fits_inline { 1 } else { i64::from(u32::MAX) + 1 };
     Change::new(Revision::start_of(main), 2, version, LeaseId(main % 3), 7)
 }
 

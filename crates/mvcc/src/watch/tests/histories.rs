@@ -1,10 +1,8 @@
-//! Random histories and clients against a plain model of what each watcher must see.
+//! Checks random histories and clients against a model of the events that each watcher must receive.
 //!
-//! The model knows all changes ever made. A client remembers what its watchers were sent, and
-//! checks each message as it comes: the events are exactly the next ones the watcher selects, of
-//! whole revisions, with the right pairs before them; what a progress notification promises has
-//! been sent; an end by compaction is due. At last all streams read everything, and nothing may
-//! be missing.
+//! Every response is checked on arrival: events must be the watcher's next ones, in whole revisions and with
+//! the right previous pairs; progress must not be ahead of the events; and a compaction cancel must be
+//! justified. At the end all streams drain, and no event may be missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,7 +19,6 @@ use super::steps::{STREAMS, Step, step};
 use super::world::{Change, Seen, World};
 use crate::Interval;
 
-/// A watcher as its client knows it.
 struct Client {
     request: WatchCreateRequest,
     interval: Interval,
@@ -31,27 +28,24 @@ struct Client {
     fragments: usize,
 }
 
-/// A stream as its client knows it.
 #[derive(Default)]
 struct Connection {
     watchers: BTreeMap<i64, Client>,
-    /// Requests to create that were not answered yet, which happens at once.
     asked: Option<WatchCreateRequest>,
     window: usize,
     held: OutputAmount,
 }
 
-/// The world and the model beside it.
 struct Run {
     world: World,
     /// All events by revision; `prev_kv` is set wherever there was a pair.
     history: BTreeMap<i64, Vec<Event>>,
     pairs: BTreeMap<Bytes, KeyValue>,
     connections: BTreeMap<u64, Connection>,
-    /// The revisions the hub was told of.
+    /// The revisions last reported to the hub.
     told_revision: i64,
     told_compacted: i64,
-    /// The name for the next stream in each of the few places for one.
+    /// The current stream ID for each of the `STREAMS` slots.
     names: [u64; STREAMS as usize],
 }
 
@@ -64,7 +58,7 @@ impl Run {
             connections: BTreeMap::new(),
             told_revision: 1,
             told_compacted: -1,
-            names: std::array::from_fn(|place| place as u64),
+            names: std::array::from_fn(|slot| slot as u64),
         }
     }
 
@@ -75,20 +69,20 @@ impl Run {
                 window,
                 requires_leader,
             } => {
-                let name = self.names[stream as usize];
-                if self.connections.contains_key(&name) {
+                let id = self.names[stream as usize];
+                if self.connections.contains_key(&id) {
                     return;
                 }
                 let connection = Connection {
                     window,
                     ..Connection::default()
                 };
-                self.connections.insert(name, connection);
+                self.connections.insert(id, connection);
                 let window = OutputAmount {
                     messages: window,
                     bytes: usize::MAX,
                 };
-                let stream = StreamId(name);
+                let stream = StreamId(id);
                 self.world.step(Input::StreamOpened {
                     stream,
                     window,
@@ -118,7 +112,7 @@ impl Run {
                 self.world.step(Input::Progress { stream });
             }
             Step::Read { stream, messages } => self.read(self.names[stream as usize], messages),
-            Step::Change { changes, heard } => self.change(&changes, heard),
+            Step::Change { changes, heard: notify_hub } => self.change(&changes, notify_hub),
             Step::Compact { back } => {
                 let revision = self.world.store.current_revision() - back;
                 if self.world.store.compact(revision).is_ok() {
@@ -146,11 +140,11 @@ impl Run {
         self.settle();
     }
 
-    /// Checks the hub and all it said; returns whether it said anything.
+    /// Returns whether there was any output.
     fn settle(&mut self) -> bool {
         self.world.hub.check_invariants();
         let seen = self.world.drain();
-        let said = !seen.is_empty();
+        let had_output = !seen.is_empty();
         for seen in seen {
             match seen {
                 Seen::NoLeader { stream } => self.forget(stream),
@@ -168,8 +162,8 @@ impl Run {
             .connections
             .values()
             .any(|connection| connection.asked.is_some());
-        assert!(!unanswered, "a request to create is answered at once");
-        said
+        assert!(!unanswered, "create requests must be answered immediately");
+        had_output
     }
 
     fn forget(&mut self, stream: u64) {
@@ -197,19 +191,19 @@ impl Run {
         let Some(connection) = self.connections.get_mut(&stream) else {
             return;
         };
-        let gone = OutputAmount {
+        let sent = OutputAmount {
             messages: messages.min(connection.held.messages),
             bytes: 0,
         };
-        connection.held.messages -= gone.messages;
+        connection.held.messages -= sent.messages;
         self.world.step(Input::Room {
             stream: StreamId(stream),
-            gone,
+            gone: sent,
         });
     }
 
-    fn change(&mut self, changes: &[Change], heard: bool) {
-        // A key is changed once in a transaction: the API refuses anything else.
+    fn change(&mut self, changes: &[Change], notify_hub: bool) {
+        // The API rejects transactions that change a key twice.
         let mut keys = BTreeSet::new();
         let changes: Vec<_> = (changes.iter())
             .filter(|change| match change {
@@ -228,7 +222,7 @@ impl Run {
         };
         assert_eq!(batch.revision, revision);
         self.history.insert(revision, events);
-        if heard {
+        if notify_hub {
             self.told_revision = revision;
             let view = self.world.store.view();
             self.world.step(Input::Events {
@@ -238,7 +232,7 @@ impl Run {
         }
     }
 
-    /// What a change does to the pairs, and the event it is.
+    /// Returns the expected event.
     fn model_change(&mut self, change: &Change, revision: i64) -> Option<Event> {
         match change {
             Change::Put(key, value) => {
@@ -284,7 +278,7 @@ impl Run {
             let watcher = &connection.watchers[&response.watch_id];
             assert!(
                 watcher.fragments > 0,
-                "a full stream gets the rest of a delivery at most"
+                "a full stream may only receive remaining fragments"
             );
         }
         connection.held.messages += 1;
@@ -296,11 +290,11 @@ impl Run {
                 connection
                     .watchers
                     .remove(&response.watch_id)
-                    .expect("only what is there ends");
+                    .expect("canceled watcher exists");
             }
             MessageKind::Events => {
                 let watcher = connection.watchers.get_mut(&response.watch_id);
-                self.events(watcher.expect("events come after the answer"), response);
+                self.events(watcher.expect("events come after the create response"), response);
             }
             MessageKind::Compacted => {
                 let watcher = connection.watchers.remove(&response.watch_id).unwrap();
@@ -309,7 +303,7 @@ impl Run {
                 assert_eq!(response.header.unwrap().revision, 0);
                 assert!(
                     watcher.next < response.compact_revision,
-                    "it ends only where it must"
+                    "watcher was canceled although its revision is not compacted"
                 );
             }
             MessageKind::Progress => self.progress(&connection, response),
@@ -318,7 +312,7 @@ impl Run {
     }
 
     fn created(&self, connection: &mut Connection, response: &WatchResponse) {
-        let request = connection.asked.take().expect("an answer has a request");
+        let request = connection.asked.take().expect("a create request is pending");
         let revision = response.header.unwrap().revision;
         assert_eq!(revision, self.world.store.current_revision());
         let interval = Interval::from_wire(request.key.clone(), request.range_end.clone());
@@ -340,10 +334,9 @@ impl Run {
             fragments: 0,
         };
         let before = connection.watchers.insert(response.watch_id, client);
-        assert!(before.is_none(), "a number is used once at a time");
+        assert!(before.is_none(), "duplicate watch ID");
     }
 
-    /// The events are the next ones, and complete.
     fn events(&self, watcher: &mut Client, response: &WatchResponse) {
         assert!(!response.events.is_empty() && !response.canceled && !response.created);
         assert!(watcher.request.fragment || !response.fragment);
@@ -356,25 +349,24 @@ impl Run {
             .unwrap()
             .mod_revision;
         assert!(last <= response.header.unwrap().revision);
-        let wanted: Vec<_> = self
+        let expected: Vec<_> = self
             .selected(watcher, last)
             .skip(watcher.fragments)
             .collect();
         let got = response.events.len();
-        for (got, wanted) in response.events.iter().zip(&wanted) {
-            assert_eq!(got, wanted);
+        for (got, expected) in response.events.iter().zip(&expected) {
+            assert_eq!(got, expected);
         }
         if response.fragment {
-            assert!(got < wanted.len() || self.selected(watcher, i64::MAX).count() > got);
+            assert!(got < expected.len() || self.selected(watcher, i64::MAX).count() > got);
             watcher.fragments += got;
         } else {
-            assert_eq!(got, wanted.len(), "a revision is sent as a whole");
+            assert_eq!(got, expected.len(), "a revision is sent as a whole");
             watcher.fragments = 0;
             watcher.next = last + 1;
         }
     }
 
-    /// The events that a watcher still has to see, up to a revision.
     fn selected<'a>(&'a self, watcher: &'a Client, last: i64) -> impl Iterator<Item = Event> + 'a {
         let revisions = self.history.range(watcher.next..=last.max(watcher.next));
         let events = revisions.flat_map(|(_, events)| events);
@@ -392,29 +384,28 @@ impl Run {
         })
     }
 
-    /// All that a notification speaks for has been sent.
+    /// All events up to the notification's revision must have been sent.
     fn progress(&self, connection: &Connection, response: &WatchResponse) {
         assert!(response.events.is_empty() && !response.canceled && !response.created);
         let revision = response.header.unwrap().revision;
         assert!(revision <= self.told_revision);
         let whole_stream = response.watch_id == -1;
-        let mut spoken_for = 0;
+        let mut covered = 0;
         for (id, watcher) in &connection.watchers {
             if whole_stream || *id == response.watch_id {
-                spoken_for += 1;
-                let asked = watcher.request.start_revision;
-                assert!(asked <= revision, "none waits for the future");
+                covered += 1;
+                let start = watcher.request.start_revision;
+                assert!(start <= revision, "progress reported before the start revision");
                 assert!(whole_stream || watcher.request.progress_notify);
                 assert_eq!(watcher.fragments, 0);
                 let missing =
                     (watcher.next <= revision).then(|| self.selected(watcher, revision).count());
-                assert_eq!(missing.unwrap_or(0), 0, "what was promised was sent");
+                assert_eq!(missing.unwrap_or(0), 0, "progress reported ahead of events");
             }
         }
-        assert!(spoken_for > 0, "a notification speaks for somebody");
+        assert!(covered > 0, "progress notification covers no watcher");
     }
 
-    /// Lets everybody read everything.
     fn finish(mut self) {
         self.told_revision = self.world.store.current_revision();
         self.world.step(Input::Compacted {
@@ -434,7 +425,7 @@ impl Run {
             for watcher in connection.watchers.values() {
                 assert_eq!(watcher.fragments, 0);
                 let missing = self.selected(watcher, i64::MAX).count();
-                assert_eq!(missing, 0, "everybody saw everything");
+                assert_eq!(missing, 0, "watcher missed events");
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Bounds: memory for those who do not read, work per step, what is shared.
+//! Bounds on memory for slow clients and on work per step.
 
 use bytes::Bytes;
 use kvorum_proto::etcdserverpb::WatchCreateRequest;
@@ -7,7 +7,6 @@ use super::super::live::PAGE_BYTES_MAX;
 use super::super::{Output, OutputAmount};
 use super::world::{Change, Seen, World};
 
-/// A request for all keys.
 fn everything() -> WatchCreateRequest {
     let zero = Bytes::from_static(&[0]);
     WatchCreateRequest {
@@ -17,20 +16,20 @@ fn everything() -> WatchCreateRequest {
     }
 }
 
-/// The sizes of messages, and how many events each stream got.
-fn take(world: &mut World, held: &mut [OutputAmount; 2], events: &mut [usize; 2]) {
-    for seen in world.drain() {
+/// Drains the hub and adds to each stream's totals.
+fn take(world: &mut World, unread: &mut [OutputAmount; 2], events: &mut [usize; 2]) {
+    for output in world.drain() {
         let Seen::Response {
             stream,
             bytes,
             response,
             ..
-        } = seen
+        } = output
         else {
-            panic!("a message")
+            panic!("expected a response")
         };
-        held[stream as usize].messages += 1;
-        held[stream as usize].bytes += bytes;
+        unread[stream as usize].messages += 1;
+        unread[stream as usize].bytes += bytes;
         events[stream as usize] += response.events.len();
     }
 }
@@ -44,28 +43,28 @@ fn a_stream_that_never_reads_holds_its_window_and_delays_nobody() {
     world.open(1, usize::MAX, usize::MAX);
     world.create(0, everything());
     world.create(1, everything());
-    let (mut held, mut events) = ([OutputAmount::default(); 2], [0; 2]);
+    let (mut unread, mut events) = ([OutputAmount::default(); 2], [0; 2]);
     let value = "v".repeat(100);
     for count in 1..=EVENTS {
         world.put(&format!("key-{}", count % 100), &value);
         assert!(
             !world.hub.poll(1),
-            "nothing to do for a stream without room"
+            "nothing to do for a stream with a full window"
         );
-        take(&mut world, &mut held, &mut events);
-        assert_eq!(events[1], count, "who reads gets each event at once");
+        take(&mut world, &mut unread, &mut events);
+        assert_eq!(events[1], count, "the other stream must get each event immediately");
     }
-    assert!(held[0].bytes < WINDOW_BYTES + 1024, "{held:?}");
+    assert!(unread[0].bytes < WINDOW_BYTES + 1024, "{unread:?}");
     assert_eq!(world.hub.counts().slow_watchers, 1);
 
-    // It reads at last, message by message, and gets all of it, a page at a time.
+    // Once the client reads again, it catches up page by page.
     let mut largest = 0;
     while events[0] < EVENTS {
-        let gone = std::mem::take(&mut held[0]);
-        largest = largest.max(gone.bytes);
-        world.give_room(0, gone.messages, gone.bytes);
+        let sent = std::mem::take(&mut unread[0]);
+        largest = largest.max(sent.bytes);
+        world.give_room(0, sent.messages, sent.bytes);
         while world.hub.poll(1) {}
-        take(&mut world, &mut held, &mut events);
+        take(&mut world, &mut unread, &mut events);
     }
     assert_eq!(events[0], EVENTS);
     assert!(largest < WINDOW_BYTES + 2 * PAGE_BYTES_MAX, "{largest}");
@@ -90,7 +89,7 @@ fn a_watcher_far_behind_is_sent_a_thousand_revisions_at_a_time() {
         let more = world.hub.poll(1);
         for seen in world.drain() {
             let Seen::Response { response, .. } = seen else {
-                panic!("a message")
+                panic!("expected a response")
             };
             sizes.push(response.events.len());
         }
@@ -135,7 +134,7 @@ fn a_flood_of_watchers_behind_does_not_hold_up_another_stream() {
         steps.unwrap() <= 2,
         "the other stream waits for one step at most"
     );
-    assert!(world.hub.has_work(), "the flood is not through yet");
+    assert!(world.hub.has_work(), "the first stream must still be catching up");
 }
 
 #[test]
@@ -192,7 +191,7 @@ fn a_large_event_is_held_once_for_all_its_watchers() {
     let bodies: Vec<_> = std::iter::from_fn(|| world.hub.take_output())
         .map(|output| match output {
             Output::Message(message) => message.body,
-            other => panic!("{other:?}: there is a leader, and no damage"),
+            other => panic!("unexpected output: {other:?}"),
         })
         .collect();
     assert_eq!(bodies.len(), 3);

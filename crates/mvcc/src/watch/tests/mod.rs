@@ -1,4 +1,4 @@
-//! What clients of a hub see, over a real store.
+//! Tests of the watch hub on top of a real store.
 
 mod histories;
 mod limits;

@@ -1,4 +1,4 @@
-//! Scripts: commands, and below each what the hub said to it. The files are in `testdata`.
+//! Runs the scripts in `testdata`, in which each command is followed by the hub's expected output.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -22,7 +22,7 @@ fn events() {
 
 #[test]
 fn room() {
-    check(include_str!("../testdata/room.txt"));
+    check(include_str!("../testdata/flow_control.txt"));
 }
 
 #[test]
@@ -45,8 +45,8 @@ fn leader() {
     check(include_str!("../testdata/leader.txt"));
 }
 
-/// Runs a script and compares. Lines with `> ` are commands, lines with `# ` comments; the others
-/// are what was said. To write a script, write the commands and take the rest from the failure.
+/// Lines that start with `> ` are commands, those with `#` are comments, and the rest is expected output. For
+/// a new script, write the commands and copy the output from the failure.
 fn check(script: &str) {
     let mut world = World::new();
     let mut actual = String::new();
@@ -54,8 +54,8 @@ fn check(script: &str) {
         if let Some(command) = line.strip_prefix("> ") {
             writeln!(actual, "{line}").unwrap();
             run(&mut world, command, &mut actual);
-            for seen in world.drain() {
-                writeln!(actual, "{seen}").unwrap();
+            for output in world.drain() {
+                writeln!(actual, "{output}").unwrap();
             }
             world.hub.check_invariants();
         } else if line.starts_with('#') || line.is_empty() {
@@ -64,11 +64,11 @@ fn check(script: &str) {
     }
     assert!(
         actual == script,
-        "the script says otherwise than the hub:\n{actual}"
+        "output differs from the script; actual output:\n{actual}"
     );
 }
 
-fn run(world: &mut World, command: &str, said: &mut String) {
+fn run(world: &mut World, command: &str, output: &mut String) {
     let (verb, rest) = command.split_once(' ').unwrap_or((command, ""));
     let words: Vec<_> = rest.split_whitespace().collect();
     let number = |at: usize| words[at].parse::<u64>().unwrap();
@@ -79,9 +79,9 @@ fn run(world: &mut World, command: &str, said: &mut String) {
             .find_map(|word| word.strip_prefix(name)?.strip_prefix('='))
             .map(str::to_owned)
     };
-    let room = |unset: usize| OutputAmount {
-        messages: option("messages").map_or(unset, |value| value.parse().unwrap()),
-        bytes: option("bytes").map_or(unset, |value| value.parse().unwrap()),
+    let amount = |default: usize| OutputAmount {
+        messages: option("messages").map_or(default, |value| value.parse().unwrap()),
+        bytes: option("bytes").map_or(default, |value| value.parse().unwrap()),
     };
     match verb {
         "open" => world.step(Input::StreamOpened {
@@ -108,13 +108,13 @@ fn run(world: &mut World, command: &str, said: &mut String) {
             });
         }
         "progress" => world.step(Input::Progress { stream: stream() }),
-        "room" => world.step(Input::Room {
+        "sent" => world.step(Input::Room {
             stream: stream(),
             gone: room(0),
         }),
         "txn" => world.publish(&changes(&words)),
-        "unheard" => drop(world.change(&changes(&words))),
-        // As `txn`, but the same revision is told twice.
+        "unreported" => drop(world.change(&changes(&words))),
+        // Like `txn`, but reports the revision to the hub twice.
         "twice" => {
             let batch = world.change(&changes(&words)).unwrap();
             for _ in 0..2 {
@@ -146,7 +146,7 @@ fn run(world: &mut World, command: &str, said: &mut String) {
                 .first()
                 .map_or(usize::MAX, |budget| budget.parse().unwrap());
             if world.hub.poll(budget) {
-                writeln!(said, "more to do").unwrap();
+                writeln!(output, "more to do").unwrap();
             }
         }
         "counts" => {
@@ -154,7 +154,7 @@ fn run(world: &mut World, command: &str, said: &mut String) {
             let (streams, watchers, slow) = (counts.streams, counts.watchers, counts.slow_watchers);
             let events = counts.events_total;
             writeln!(
-                said,
+                output,
                 "streams={streams} watchers={watchers} slow={slow} events={events}"
             )
             .unwrap();

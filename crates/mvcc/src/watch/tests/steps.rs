@@ -1,4 +1,4 @@
-//! What can happen to a hub, drawn at random.
+//! Proptest strategies for hub actions.
 
 use bytes::Bytes;
 use kvorum_proto::etcdserverpb::WatchCreateRequest;
@@ -8,10 +8,9 @@ use proptest::prelude::{Just, Strategy, any, prop_oneof};
 use super::world::Change;
 
 const KEYS: [&str; 6] = ["a", "b", "ba", "c", "d", "e"];
-/// How many streams are open at a time at most.
+/// Maximum number of concurrently open streams.
 pub(super) const STREAMS: u64 = 3;
 
-/// One thing that happens.
 #[derive(Clone, Debug)]
 pub(super) enum Step {
     Open {
@@ -56,7 +55,6 @@ pub(super) enum Step {
     },
 }
 
-/// Anything that can happen, in a fit mixture.
 pub(super) fn step() -> impl Strategy<Value = Step> {
     let stream = 0..STREAMS;
     prop_oneof![
@@ -72,7 +70,7 @@ pub(super) fn step() -> impl Strategy<Value = Step> {
         3 => stream.clone().prop_map(|stream| Step::Progress { stream }),
         6 => (stream, 1..8_usize).prop_map(|(stream, messages)| Step::Read { stream, messages }),
         12 => (vec(change(), 1..4), prop_oneof![9 => Just(true), 1 => Just(false)])
-            .prop_map(|(changes, heard)| Step::Change { changes, heard }),
+            .prop_map(|(changes, notify_hub)| Step::Change { changes, heard: notify_hub }),
         1 => (0..8_i64).prop_map(|back| Step::Compact { back }),
         5 => (1..6_usize).prop_map(|budget| Step::Poll { budget }),
         2 => (1..150_u64).prop_map(|seconds| Step::Time { seconds }),
@@ -93,8 +91,8 @@ fn request() -> impl Strategy<Value = WatchCreateRequest> {
     let end = prop_oneof![Just(""), Just("\0"), Just("b"), Just("c"), Just("cc")];
     let filters = prop_oneof![3 => Just(vec![]), 1 => Just(vec![0]), 1 => Just(vec![1])];
     let id = prop_oneof![3 => Just(0), 1 => 1..5_i64];
-    let marks = (any::<bool>(), any::<bool>(), any::<bool>());
-    (0..KEYS.len(), end, filters, id, marks).prop_map(
+    let flags = (any::<bool>(), any::<bool>(), any::<bool>());
+    (0..KEYS.len(), end, filters, id, flags).prop_map(
         |(key, end, filters, watch_id, (prev_kv, progress_notify, fragment))| WatchCreateRequest {
             key: Bytes::from_static(KEYS[key].as_bytes()),
             range_end: Bytes::from_static(end.as_bytes()),

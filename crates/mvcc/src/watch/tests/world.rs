@@ -1,4 +1,4 @@
-//! A store, a hub and what the hub said, decoded.
+//! Test harness: a store and a hub, with decoded outputs.
 
 use std::fmt;
 
@@ -13,7 +13,7 @@ use super::super::{
 };
 use crate::{EventBatch, Interval, Store, WriteTxn};
 
-/// A request of the largest size, in bytes: small, so that messages are split early.
+/// Small, so that responses are fragmented early.
 pub(super) const REQUEST_BYTES_MAX: usize = 1024;
 
 pub(super) struct World {
@@ -22,14 +22,12 @@ pub(super) struct World {
     pub(super) now: Moment,
 }
 
-/// One change in a transaction.
 #[derive(Clone, Debug)]
 pub(super) enum Change {
     Put(String, String),
     Delete(String),
 }
 
-/// An output as a client sees it.
 pub(super) enum Seen {
     Response {
         stream: u64,
@@ -89,14 +87,12 @@ impl World {
         });
     }
 
-    /// Makes changes at one revision, unheard by the hub.
     pub(super) fn change(&mut self, changes: &[Change]) -> Option<EventBatch> {
         let mut txn = self.store.begin();
         changes.iter().for_each(|change| change.apply(&mut txn));
         txn.finish()
     }
 
-    /// Makes changes at one revision and tells the hub.
     pub(super) fn publish(&mut self, changes: &[Change]) {
         if let Some(batch) = self.change(changes) {
             let view = self.store.view();
@@ -112,14 +108,13 @@ impl World {
     }
 
     pub(super) fn give_room(&mut self, stream: u64, messages: usize, bytes: usize) {
-        let gone = OutputAmount { messages, bytes };
+        let sent = OutputAmount { messages, bytes };
         self.step(Input::Room {
             stream: StreamId(stream),
-            gone,
+            gone: sent,
         });
     }
 
-    /// Takes everything the hub has to say.
     pub(super) fn drain(&mut self) -> Vec<Seen> {
         std::iter::from_fn(|| self.hub.take_output())
             .map(Seen::decode)
