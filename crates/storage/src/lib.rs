@@ -1,10 +1,8 @@
-//! What a member keeps on disk: the one door to the disk ([`vfs`]), the write-ahead log ([`wal`]),
-//! the history of keys as immutable files ([`segment`]) under one manifest ([`checkpoint`]), and at
-//! the border the files of etcd's own backend ([`bolt`]).
+//! On-disk storage: file system access ([`vfs`]), the write-ahead log ([`wal`]), the key history in immutable
+//! files ([`segment`]), the manifest ([`checkpoint`]) and etcd's database format ([`bolt`]).
 //!
-//! Everything above the door is a plain state machine or a plain function over a [`vfs::Vfs`], so
-//! that the simulator can put a disk behind it that crashes, tears writes and loses directory
-//! entries. No thread, clock or lock lives here.
+//! All I/O goes through [`vfs::Vfs`], so the simulator can substitute a disk that crashes, tears writes and
+//! loses directory entries. The crate uses no threads or clocks.
 
 pub mod bolt;
 pub mod checkpoint;

@@ -1,18 +1,17 @@
-//! Space that a member sets aside on its disk, so that it can still work when the disk is full.
+//! Reserved disk space that lets a member keep working when the disk fills up.
 //!
-//! The reserve is a file without content whose space is allocated. It is there or not; giving it
-//! back is removing the file, which needs no space. When it is given back, the space belongs to
-//! whoever writes next, which is why costly requests are refused before (`member::disk_space`).
+//! The reserve is an empty file with preallocated space. Releasing it removes the file, which needs no free
+//! space. Any writer can then use that space, so `member::disk_space` starts rejecting costly requests first.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::vfs::{FILE_MODE, OpenMode, Vfs, VfsFile};
 
-/// Name of the file, in the directory of the state.
+/// File name in the state directory.
 pub const RESERVE_NAME: &str = "reserve";
 
-/// The reserve in one directory.
+/// The reserve file in one directory.
 #[derive(Clone, Debug)]
 pub struct Reserve<V> {
     vfs: V,
@@ -20,7 +19,7 @@ pub struct Reserve<V> {
 }
 
 impl<V: Vfs> Reserve<V> {
-    /// In this directory, which must exist. Touches nothing.
+    /// The directory must exist. Does no I/O.
     pub fn new(vfs: V, directory: &Path) -> Self {
         Reserve {
             vfs,
@@ -32,20 +31,20 @@ impl<V: Vfs> Reserve<V> {
         self.directory.join(RESERVE_NAME)
     }
 
-    /// Whether it is there.
+    /// Whether the reserve file exists.
     ///
     /// # Errors
     ///
-    /// When the disk cannot tell.
+    /// Any I/O error.
     pub fn is_held(&self) -> io::Result<bool> {
         self.vfs.exists(&self.path())
     }
 
-    /// Allocates the reserve anew; false when the disk has not so much.
+    /// Allocates the reserve, replacing any existing one. Returns `false` if the disk is too full.
     ///
     /// # Errors
     ///
-    /// Any other trouble with the disk.
+    /// Any other I/O error.
     pub fn take(&self, bytes: u64) -> io::Result<bool> {
         self.release()?;
         let mode = OpenMode::CreateNew { mode: FILE_MODE };
@@ -60,7 +59,7 @@ impl<V: Vfs> Reserve<V> {
         }
     }
 
-    /// Gives it back to the disk.
+    /// Frees the reserved space.
     ///
     /// # Errors
     ///
@@ -90,7 +89,7 @@ mod tests {
         reserve.release().unwrap();
         assert!(reserve.take(1 << 20).unwrap());
         assert!(reserve.is_held().unwrap());
-        assert!(reserve.take(1 << 10).unwrap(), "it can be taken anew");
+        assert!(reserve.take(1 << 10).unwrap(), "reallocation must succeed");
         reserve.release().unwrap();
         assert!(!reserve.is_held().unwrap());
     }

@@ -1,36 +1,34 @@
-//! Trees from the bottom up: where pages end, and which page is over which.
+//! Builds bbolt trees bottom-up.
 //!
-//! Pairs come in order and fill a leaf. A full leaf is given out; its first key and its number
-//! become an element of the branch above, which fills and is given out in the same way. At the end
-//! the last page of each level is given out, up to the level that has only one: the root.
+//! Sorted pairs fill a leaf. A full leaf is emitted, and its first key and page ID are added to the parent
+//! branch, which fills in the same way. At the end, the last page of each level is emitted, up to the root.
 //!
-//! The same code runs in both passes. While sizing, a [`Piece`] has a length and no bytes.
+//! Both passes run this code. In the sizing pass, a [`Piece`] has a length but no bytes.
 
 use super::error::WriteError;
 use super::page::{BUCKET_BYTES, BUCKET_FLAG, ELEMENT_BYTES, FIRST_PAGE, HEADER_BYTES};
 use super::page::{Header, Kind, PageId};
 use super::{KEY_BYTES_MAX, PAGE_BYTES, VALUE_BYTES_MAX};
 
-/// How full a page gets before the next is begun, in bytes: 0.9, as etcd asks for where keys only
-/// grow and when it defragments.
+/// Pages are filled to 90%, as etcd does for sequential keys and when defragmenting.
 ///
 /// Source: etcd v3.7.1, `server/storage/backend/batch_tx.go`, `unsafePut`.
 const FILL_BYTES: u64 = PAGE_BYTES as u64 * 9 / 10;
-/// Elements that a page has at least, if the tree has them.
+/// Minimum number of elements per page, unless the tree has fewer.
 ///
 /// Source: bbolt v1.5.0, `internal/common/page.go`, `MinKeysPerPage`.
 const ELEMENTS_MIN: usize = 2;
-/// Elements for which there is room in a new page, about as many as a leaf of short pairs has.
+/// About the number of short pairs in a leaf.
 const ELEMENTS_USUAL: usize = 32;
-/// The longest page of an inline bucket, in bytes.
+/// Maximum page size of an inline bucket.
 ///
 /// Source: bbolt v1.5.0, `bucket.go`, `maxInlineBucketSize`.
 const INLINE_BYTES_MAX: u64 = PAGE_BYTES as u64 / 4;
-/// No value begins behind this many bytes of its page, because 32 bits tell where.
+/// Element offsets are 32 bits wide, which limits where an element can start.
 const ELEMENT_START_MAX: u64 = u32::MAX as u64 - KEY_BYTES_MAX as u64;
 
-// A page of the shortest pairs must not have more elements than its 16-bit count can tell, and
-// two of the longest pairs must be able to share one.
+// A page of minimal pairs must not overflow the 16-bit element count, and two maximal pairs must fit in one
+// page run.
 const _: () = assert!(PAGE_BYTES / ELEMENT_BYTES < u16::MAX as usize);
 const _: () = assert!((VALUE_BYTES_MAX as u64) < ELEMENT_START_MAX);
 
@@ -53,7 +51,6 @@ impl<'a> Piece<'a> {
     }
 }
 
-/// What an element says beside key and value.
 #[derive(Clone, Copy, Debug)]
 enum Tag {
     Pair,
@@ -81,7 +78,7 @@ struct Element {
 impl Block {
     fn push(&mut self, tag: Tag, key: Piece<'_>, value: Piece<'_>) {
         self.body_bytes += element_bytes(key, value);
-        // At once what a usual page takes: it would grow in six steps, for each page again.
+        // Reserve a full page up front to avoid six reallocations per page.
         if self.data.capacity() == 0 && !key.bytes.is_empty() {
             self.data.reserve(PAGE_BYTES.max(key.length + value.length));
         }
@@ -97,12 +94,11 @@ impl Block {
         });
     }
 
-    /// Length of the page, not filled up to the end of its last page, in bytes.
     pub(super) fn bytes(&self) -> u64 {
         HEADER_BYTES as u64 + self.body_bytes
     }
 
-    /// Number of pages that it takes.
+    /// Includes overflow pages.
     pub(super) fn pages(&self) -> u64 {
         self.bytes().div_ceil(PAGE_BYTES as u64)
     }
@@ -114,7 +110,6 @@ impl Block {
         Piece { length, bytes }
     }
 
-    /// What stands before the keys and values: header and table of elements.
     pub(super) fn table(&self, id: PageId, kind: Kind, overflow: u32) -> Vec<u8> {
         let table_bytes = self.elements.len() * ELEMENT_BYTES;
         let mut page = Vec::with_capacity(HEADER_BYTES + table_bytes);
@@ -125,15 +120,15 @@ impl Block {
             overflow,
         };
         header.encode(&mut page);
-        // A position counts from its own element.
+        // Offsets are relative to their own element.
         let mut position = table_bytes;
         for element in &self.elements {
-            let place = (position as u32).to_le_bytes();
+            let offset = (position as u32).to_le_bytes();
             let key_length = (element.key_length as u32).to_le_bytes();
             let value_length = (element.value_length as u32).to_le_bytes();
             match element.tag {
                 Tag::Child(id) => {
-                    page.extend_from_slice(&place);
+                    page.extend_from_slice(&offset);
                     page.extend_from_slice(&key_length);
                     page.extend_from_slice(&id.0.to_le_bytes());
                 }
@@ -141,7 +136,7 @@ impl Block {
                     let is_bucket = matches!(element.tag, Tag::Bucket);
                     let flags = if is_bucket { BUCKET_FLAG } else { 0 };
                     page.extend_from_slice(&flags.to_le_bytes());
-                    page.extend_from_slice(&place);
+                    page.extend_from_slice(&offset);
                     page.extend_from_slice(&key_length);
                     page.extend_from_slice(&value_length);
                 }
@@ -162,13 +157,13 @@ fn element_bytes(key: Piece<'_>, value: Piece<'_>) -> u64 {
     (ELEMENT_BYTES + key.length + value.length) as u64
 }
 
-/// Where finished pages go.
+/// Receives finished pages.
 pub(super) trait Output {
-    /// Takes a page run; its number is the next that is free.
+    /// Called with consecutive page runs, in file order.
     fn run(&mut self, id: PageId, kind: Kind, block: &Block) -> Result<(), WriteError>;
 }
 
-/// Gives numbers to pages.
+/// Assigns page IDs and forwards the pages to a sink.
 #[derive(Debug)]
 pub(super) struct Pages<O> {
     next: u64,
@@ -188,13 +183,12 @@ impl<O: Output> Pages<O> {
 #[derive(Debug, Default)]
 struct Level {
     page: Block,
-    /// An element that no longer fits. It begins the next page when another one follows; alone it
-    /// would make a page with too few.
+    /// An element that did not fit. It starts the next page only if another follows, since a page needs two.
     held: Block,
 }
 
 impl Level {
-    /// Takes an element; gives back a page that is full.
+    /// Returns the previous page once it is complete.
     fn push(&mut self, tag: Tag, key: Piece<'_>, value: Piece<'_>) -> Option<Block> {
         let mut full = None;
         if !self.held.elements.is_empty() {
@@ -210,7 +204,7 @@ impl Level {
         full
     }
 
-    /// Gives back the last page, and the one before it if the last element cannot go into it.
+    /// Returns the last page, preceded by another if the deferred element could not be added to it.
     fn close(mut self) -> (Option<Block>, Block) {
         if self.page.bytes() > ELEMENT_START_MAX && !self.held.elements.is_empty() {
             return (Some(self.page), self.held);
@@ -222,7 +216,7 @@ impl Level {
     }
 }
 
-/// A tree that grows at its end.
+/// An append-only tree under construction.
 #[derive(Debug, Default)]
 struct Tree {
     /// From the leaves upwards.
@@ -249,7 +243,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Gives out a page of a level and enters it into the one above, which may be full then.
+    /// Returns the parent page if this completed it.
     fn raise<O: Output>(
         &mut self,
         pages: &mut Pages<O>,
@@ -265,7 +259,7 @@ impl Tree {
         Ok(above.push(Tag::Child(child), key, Piece::sized(0)))
     }
 
-    /// Gives out all pages but the root, which is returned.
+    /// Writes all pages except the root, which it returns.
     fn finish<O: Output>(mut self, pages: &mut Pages<O>) -> Result<(Kind, Block), WriteError> {
         let mut height = 0;
         while let Some(level) = self.levels.get_mut(height) {
@@ -295,7 +289,7 @@ fn kind(height: usize) -> Kind {
     }
 }
 
-/// All buckets of a file.
+/// Builds all buckets of a file and the root tree.
 #[derive(Debug)]
 pub(super) struct Builder<O> {
     pub(super) pages: Pages<O>,
@@ -316,7 +310,7 @@ impl<O: Output> Builder<O> {
         }
     }
 
-    /// Begins a bucket and ends the one before.
+    /// Also ends the previous bucket.
     pub(super) fn bucket(&mut self, name: &[u8]) -> Result<(), WriteError> {
         check_key_length(name.len())?;
         if let Some((before, _)) = &self.bucket
@@ -338,7 +332,7 @@ impl<O: Output> Builder<O> {
         tree.push(&mut self.pages, Tag::Pair, key, value)
     }
 
-    /// Ends the last bucket and the root: the number of pages, and which is the root.
+    /// Returns the number of pages and the root page.
     pub(super) fn finish(&mut self) -> Result<(u64, PageId), WriteError> {
         self.end_bucket()?;
         let (kind, block) = std::mem::take(&mut self.root).finish(&mut self.pages)?;
@@ -351,7 +345,7 @@ impl<O: Output> Builder<O> {
             return Ok(());
         };
         let (kind, block) = tree.finish(&mut self.pages)?;
-        // A small bucket follows its header; any other has its root page told there.
+        // A small bucket is stored inline after its header. Otherwise the header points to the root page.
         let (root, inline) = if kind == Kind::Leaf && block.bytes() <= INLINE_BYTES_MAX {
             (PageId(0), Some(&block))
         } else {

@@ -1,4 +1,4 @@
-//! The walk through a tree: from the root down to each leaf in turn.
+//! In-order traversal of a bbolt tree.
 
 use std::ops::Range;
 
@@ -6,20 +6,20 @@ use super::error::{PageDamage, ReadError};
 use super::page::{Kind, Page, PageId};
 use super::reader::{Reader, Source};
 
-/// Levels of a tree. A branch has two elements or more, so that no real tree is that deep.
+/// A branch has at least two elements, so no valid tree is this deep.
 const LEVELS_MAX: usize = 64;
 
-/// A place in a tree.
+/// A position in a tree.
 ///
 /// # Invariants
 ///
-/// - The pages of the path do not overlap in the file.
-/// - All keys of a page lie at or above its element in the branch over it, and below the next
-///   element there. Together with the order inside of each page, all keys ascend.
+/// - The pages on the path do not overlap in the file.
+/// - A page's keys are at or above its key in the parent and below the parent's next key. Each page is
+///   sorted, so all keys ascend.
 #[derive(Debug)]
 pub(super) struct Cursor<'r, S> {
     reader: &'r Reader<S>,
-    /// From the root to where the walk is; empty when it is over.
+    /// From the root to the current page. Empty at the end.
     path: Vec<Step>,
 }
 
@@ -44,7 +44,7 @@ impl<'r, S: Source> Cursor<'r, S> {
         Ok(cursor)
     }
 
-    /// Begins at a page that lies inside of page `id`, or is it.
+    /// Starts at an already parsed page: page `id` itself, or an inline bucket in it.
     pub(super) fn inside(reader: &'r Reader<S>, id: PageId, page: Page) -> Self {
         let path = vec![Step { id, page, next: 0 }];
         Self { reader, path }
@@ -54,15 +54,14 @@ impl<'r, S: Source> Cursor<'r, S> {
         self.reader
     }
 
-    /// Where the page that the walk stands on begins, in bytes; 0 when the walk is over.
+    /// File offset of the current page; 0 at the end.
     fn page_offset(&self) -> u64 {
         self.path
             .last()
             .map_or(0, |step| self.reader.offset(step.id))
     }
 
-    /// Steps to the next element of a leaf: the leaf's id, the leaf, and the index. None when the
-    /// tree has no more. An error ends the walk.
+    /// Returns the next leaf element as page ID, page and index. An error ends the traversal.
     pub(super) fn advance(&mut self) -> Result<Option<(PageId, &Page, usize)>, ReadError> {
         while let Some(step) = self.path.last_mut() {
             let index = step.next;
@@ -84,7 +83,7 @@ impl<'r, S: Source> Cursor<'r, S> {
             .map(|leaf| (leaf.id, &leaf.page, leaf.next - 1)))
     }
 
-    /// Enters the page below an element of the last page of the path.
+    /// Moves to child `index` of the current branch.
     fn descend(&mut self, index: usize) -> Result<(), ReadError> {
         let Some(parent) = self.path.last() else {
             return Ok(());
@@ -93,27 +92,26 @@ impl<'r, S: Source> Cursor<'r, S> {
             return Err(self.reader.damaged(parent.id, PageDamage::Depth));
         }
         let id = parent.page.child(index);
-        let on_the_way = |run: &Range<u64>| self.path.iter().any(|step| self.meets(step, run));
-        let page = self.reader.page(parent.id, id, on_the_way)?;
+        let overlaps_ancestor = |run: &Range<u64>| self.path.iter().any(|step| self.meets(step, run));
+        let page = self.reader.page(parent.id, id, overlaps_ancestor)?;
         self.check_keys(id, &page, parent.page.key(index))?;
         self.path.push(Step { id, page, next: 0 });
         Ok(())
     }
 
-    /// Whether a page of the path has one of these pages.
     fn meets(&self, step: &Step, run: &Range<u64>) -> bool {
         let start = step.id.0;
         let end = start + step.page.length() / u64::from(self.reader.page_bytes());
         start < run.end && run.start < end
     }
 
-    /// Only a root may be empty, and its keys must lie where the branches above say.
+    /// Checks that a child page is not empty and that its keys are within its ancestors' bounds.
     fn check_keys(&self, id: PageId, page: &Page, lowest: &[u8]) -> Result<(), ReadError> {
         let Some(last) = page.count().checked_sub(1) else {
             return Err(self.reader.damaged(id, PageDamage::Count(0)));
         };
-        // Each step of the path has moved on already: its next element bounds what is below.
-        let beyond = self
+        // Each ancestor has already advanced, so its next key is the upper bound.
+        let upper_bound = self
             .path
             .iter()
             .rev()
@@ -122,7 +120,7 @@ impl<'r, S: Source> Cursor<'r, S> {
         if page.key(0) < lowest {
             return Err(self.reader.damaged(id, PageDamage::Key(0)));
         }
-        if beyond.is_some_and(|beyond| page.key(last) >= beyond) {
+        if upper_bound.is_some_and(|upper_bound| page.key(last) >= upper_bound) {
             return Err(self.reader.damaged(id, PageDamage::Key(last)));
         }
         Ok(())
@@ -140,8 +138,7 @@ impl<'r, S: Source> Cursor<'r, S> {
 /// A key and its value.
 pub type Pair<'a> = (&'a [u8], &'a [u8]);
 
-/// The pairs of a bucket in order. Not an `Iterator`, because each step may fail and lends the
-/// bytes of the page it stands on.
+/// The pairs of a bucket in key order. Not an `Iterator`, because items borrow from the current page.
 #[derive(Debug)]
 pub struct Pairs<'r, S> {
     cursor: Cursor<'r, S>,
@@ -152,14 +149,14 @@ impl<'r, S: Source> Pairs<'r, S> {
         Self { cursor }
     }
 
-    /// The next key and its value; none behind the last.
+    /// Returns the next pair, or `None` at the end.
     ///
     /// # Errors
     ///
-    /// [`ReadError::Damaged`], [`ReadError::Disk`]. The walk is over then.
+    /// [`ReadError::Damaged`] or [`ReadError::Disk`]. The cursor must not be used afterwards.
     #[expect(
         clippy::should_implement_trait,
-        reason = "each step may fail and lends from the page"
+        reason = "fallible, and items borrow from the page"
     )]
     pub fn next(&mut self) -> Result<Option<Pair<'_>>, ReadError> {
         let reader = self.cursor.reader();
@@ -172,7 +169,7 @@ impl<'r, S: Source> Pairs<'r, S> {
         Ok(Some((leaf.key(index), leaf.value(index))))
     }
 
-    /// Where in the file the page of the pair given last begins, in bytes; 0 when there is none.
+    /// File offset of the page that contains the last returned pair; 0 if there is none.
     #[must_use]
     pub fn page_offset(&self) -> u64 {
         self.cursor.page_offset()

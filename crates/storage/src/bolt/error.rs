@@ -1,23 +1,23 @@
-//! What can go wrong with a backend file.
+//! Errors from reading and writing bbolt files.
 
 use std::io;
 
 use super::{KEY_BYTES_MAX, PageId, VALUE_BYTES_MAX};
 
-/// Why a file cannot be read.
+/// Reasons a bbolt file cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The disk refused.
+    /// An I/O error.
     #[error("reading {length} bytes at offset {offset} failed")]
     Disk {
-        /// Where in the file, in bytes.
+        /// File offset.
         offset: u64,
-        /// How much was asked for, in bytes.
+        /// Number of bytes requested.
         length: usize,
-        /// What the disk said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Neither meta page can be used: this is no backend file, or its beginning is lost.
+    /// Both meta pages are invalid: this is not a bbolt file, or its start is corrupt.
     #[error("no valid meta page (page 0: {first}; page 1: {second})")]
     NoMeta {
         /// What is wrong with the first.
@@ -26,19 +26,19 @@ pub enum ReadError {
         second: MetaDamage,
     },
     /// The file ends before its last page.
-    #[error("cut off: {file_bytes} bytes are there, its pages take {needed_bytes}")]
+    #[error("file is truncated: {file_bytes} bytes, expected {needed_bytes}")]
     CutOff {
         /// Length of the file.
         file_bytes: u64,
-        /// Length that the meta page tells.
+        /// Length according to the meta page.
         needed_bytes: u64,
     },
-    /// A page cannot be what was written.
+    /// A page is corrupt.
     #[error("page {page} at offset {offset}: {damage}")]
     Damaged {
-        /// The page; for an inline bucket the one that it lies in.
+        /// The page; for an inline bucket, the page that contains it.
         page: PageId,
-        /// Where it begins in the file, in bytes.
+        /// The page's file offset.
         offset: u64,
         /// What is wrong there.
         damage: PageDamage,
@@ -48,80 +48,80 @@ pub enum ReadError {
 /// What is wrong with a meta page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MetaDamage {
-    /// The file ends before or in it, or nothing tells where it would be.
-    #[error("not there")]
+    /// The file is too short, or the page could not be located.
+    #[error("missing")]
     Missing,
-    /// It begins with other bytes than a meta page does.
+    /// The magic number is not bbolt's.
     #[error("wrong magic number {0:#010x}")]
     Magic(u32),
-    /// It has a version that nobody has written yet.
+    /// The format version is not supported.
     #[error("unknown version {0}")]
     Version(u32),
-    /// Its bytes are not what was written.
+    /// The checksum does not match.
     #[error("wrong checksum")]
     Checksum,
-    /// The size of pages is no power of two in reach, or not the one of where the meta page lies.
-    #[error("impossible page size {0}")]
+    /// The page size is not a supported power of two, or does not match the meta page's offset.
+    #[error("invalid page size {0}")]
     PageSize(u32),
 }
 
 /// What is wrong with a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PageDamage {
-    /// It points to a page that the file does not have.
+    /// A child pointer is out of range.
     #[error("points to page {0}, which is outside of the file")]
     Pointer(PageId),
-    /// It is another page than the one asked for.
-    #[error("calls itself page {0}")]
+    /// The header has the wrong page ID.
+    #[error("header has wrong page ID {0}")]
     Id(PageId),
-    /// It is neither a leaf nor a branch, or a branch where only a leaf may be.
+    /// The page is neither a leaf nor a branch, or is a branch where a leaf is required.
     #[error("wrong kind of page, flags {0:#x}")]
     Kind(u16),
-    /// It says that it runs on past the end of the file.
-    #[error("runs on for {0} more pages, past the end of the file")]
+    /// The overflow count is too large.
+    #[error("{0} overflow pages extend past the end of the file")]
     Overflow(u32),
-    /// It has no element where there must be one, or more than it has room for.
-    #[error("impossible count of {0} elements")]
+    /// The page is empty but must not be, or has more elements than fit.
+    #[error("invalid element count {0}")]
     Count(u16),
-    /// An element lies outside of the page, or in another.
-    #[error("element {0} reaches outside of its place")]
+    /// An element extends past the page or overlaps another.
+    #[error("element {0} is out of bounds or overlaps another")]
     Element(usize),
-    /// A key is empty, too long, not above the one before, or not where the branch says.
+    /// A key is empty, too long, out of order, or outside its parent's bounds.
     #[error("key of element {0} is out of order")]
     Key(usize),
-    /// A bucket among pairs, which etcd never makes, or something else among buckets.
+    /// A nested bucket, which etcd never creates, or a plain pair in the root tree.
     #[error("element {0} is of the wrong kind")]
     ElementKind(usize),
-    /// An element that is a bucket without the header of one.
-    #[error("element {0} is no bucket that can be read")]
+    /// A bucket has no header, or an oversized inline page.
+    #[error("element {0} is not a valid bucket")]
     Bucket(usize),
     /// A page is its own ancestor, or part of one.
-    #[error("points to page {0}, on the way to which it lies")]
+    #[error("points to page {0}, which forms a cycle")]
     Cycle(PageId),
-    /// The tree is deeper than one that was made by splitting pages can be.
+    /// The tree is deeper than any valid one.
     #[error("too many levels of pages")]
     Depth,
 }
 
-/// Why a file cannot be written.
+/// Reasons a bbolt file cannot be written.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
-    /// The output refused.
+    /// An I/O error.
     #[error("writing to the output failed")]
     Output(#[source] io::Error),
-    /// A key or the name of a bucket has an impossible length.
-    #[error("key of {0} bytes, it must have 1 to {KEY_BYTES_MAX}")]
+    /// A key or bucket name is empty or too long.
+    #[error("key length is {0} bytes, must be 1 to {KEY_BYTES_MAX}")]
     KeyLength(usize),
     /// A value is too long.
-    #[error("value of {0} bytes, it must have at most {VALUE_BYTES_MAX}")]
+    #[error("value length is {0} bytes, must be at most {VALUE_BYTES_MAX}")]
     ValueLength(usize),
-    /// A key or the name of a bucket is not above the one before.
-    #[error("key or bucket name is not above the one before")]
+    /// Keys or bucket names are not strictly ascending.
+    #[error("keys and bucket names must be in ascending order")]
     Order,
     /// A pair came before the first bucket.
-    #[error("a pair outside of any bucket")]
+    #[error("key written before the first bucket")]
     NoBucket,
-    /// The pairs are not those that the layout was made from; what was written is no valid file.
-    #[error("pairs differ from the ones that the layout was made from")]
+    /// The two passes saw different pairs. The output is invalid.
+    #[error("written data does not match the precomputed file layout")]
     Layout,
 }

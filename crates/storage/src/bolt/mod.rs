@@ -1,37 +1,35 @@
-//! etcd's backend file: the format of `member/snap/db`, of a saved snapshot and of the state that a
-//! leader sends to a follower. Only the border of Kvorum speaks it; no state of ours lives in it.
+//! etcd's backend file: the format of `member/snap/db`, of saved snapshots and of snapshots sent to
+//! followers. Kvorum uses it only for import and export.
 //!
-//! # Theory
+//! # Design
 //!
-//! The file is a database of etcd's library bbolt: pages of one size, and in them B+trees. A
-//! *bucket* is a tree of key-value pairs with a name. One more tree, the *root*, holds the buckets
-//! by name; the root is found through one of two *meta pages*. A page that holds more than fits
-//! runs on into the pages behind it. A bucket of a few hundred bytes is *inline*: its only page is
-//! stored in the place where the root would point to it. The bytes are in `docs/formats/bolt.md`.
+//! The file is a bbolt database: B+trees in fixed-size pages. A *bucket* is a named tree of key-value pairs.
+//! The *root* tree maps names to buckets and is found through one of two *meta pages*. A large page continues
+//! in overflow pages, together a *page run*. A small bucket is stored *inline* in the root tree. See
+//! `docs/formats/bolt.md`.
 //!
-//! bbolt changes such a file page by page. We never do: [`Reader`] walks the trees of a finished
-//! file in key order, and [`Writer`] makes a whole file from sorted pairs, every page once and in
-//! the order of the file. The meta pages stand first but tell of pages behind them, so a file is
-//! made in two passes: [`Sizer`] takes the lengths of all pairs and returns the [`Layout`], and the
-//! writer takes the pairs themselves. The layout also knows the exact length of the file, which a
-//! snapshot must announce before its first byte. [`rewrite()`] makes a file from another. [`schema`] has the names and numbers that etcd
-//! puts into the buckets.
+//! Files are never modified in place. [`Reader`] scans a file in key order, and [`Writer`] writes one
+//! sequentially from sorted pairs. The meta pages come first but describe later pages, so writing takes two
+//! passes: [`Sizer`] computes the [`Layout`] from the pairs' lengths, and the writer then takes the pairs.
+//! The layout also gives the exact file length, which a snapshot must announce up front.
+//!
+//! [`rewrite()`] copies a file with changes. [`schema`] defines etcd's buckets and keys.
 //!
 //! ```
-//! use kvorum_storage::bolt::{Reader, Sizer, Writer};
+//! use kvorum_storage::bolt::{BoltReader, BoltWriter, LayoutPlanner};
 //!
-//! let mut sizer = Sizer::new();
-//! sizer.bucket(b"meta")?;
-//! sizer.pair(b"term".len(), 8)?;
-//! let layout = sizer.finish()?;
+//! let mut planner = LayoutPlanner::new();
+//! planner.begin_bucket(b"meta")?;
+//! planner.add_pair(b"term".len(), 8)?;
+//! let layout = planner.finish()?;
 //!
-//! let mut writer = Writer::new(Vec::new(), layout)?;
-//! writer.bucket(b"meta")?;
-//! writer.pair(b"term", &7_u64.to_be_bytes())?;
+//! let mut writer = BoltWriter::new(Vec::new(), layout)?;
+//! writer.begin_bucket(b"meta")?;
+//! writer.add_pair(b"term", &7_u64.to_be_bytes())?;
 //! let file = writer.finish()?;
 //! assert_eq!(file.len() as u64, layout.file_bytes());
 //!
-//! let reader = Reader::open(file.as_slice())?;
+//! let reader = BoltReader::open(file.as_slice())?;
 //! let meta = reader.bucket(b"meta")?.expect("written above");
 //! let mut pairs = reader.pairs(&meta)?;
 //! assert_eq!(pairs.next()?, Some((&b"term"[..], &7_u64.to_be_bytes()[..])));
@@ -41,13 +39,11 @@
 //!
 //! # Invariants
 //!
-//! - Reading believes nothing: every pointer, count and length is checked against the file before
-//!   it is followed or allocated for. Keys come in strictly ascending order or not at all, so no
-//!   page of a bucket is met twice, and a walk ends. Live memory is one page run per level of a
-//!   tree, and these do not overlap: the length of the file at most, and a page or two for the next
-//!   step and for an inline bucket.
-//! - Writing holds one page and one pair per level of a tree. Every page behind the meta pages
-//!   belongs to exactly one tree, so that the checks of official tools pass.
+//! - The reader checks every pointer, count and length before following it or allocating. Keys must ascend
+//!   strictly, so no page is visited twice and every scan ends. It holds one page run per tree level, and
+//!   these cannot overlap, so memory is bounded by the file size plus two pages.
+//! - The writer holds one page and one pair per tree level. Every page after the meta pages belongs to
+//!   exactly one tree, so etcd's consistency checks pass.
 
 mod build;
 mod cursor;
@@ -68,13 +64,13 @@ pub use reader::{Bucket, Buckets, Reader, Source};
 pub use rewrite::{Patch, RewriteError, rewrite};
 pub use writer::{Layout, Sizer, Writer};
 
-/// Size of the pages that we write, in bytes. A file that is read may have others.
+/// Page size of the files that we write. Other sizes can be read.
 pub const PAGE_BYTES: usize = 4096;
-/// The longest key and the longest name of a bucket, in bytes. The shortest has one byte.
+/// Maximum length of a key or bucket name. The minimum is one byte.
 ///
 /// Source: bbolt v1.5.0, `bucket.go`, `MaxKeySize`.
 pub const KEY_BYTES_MAX: usize = 32_768;
-/// The longest value, in bytes. A value may be empty.
+/// Maximum length of a value. Values may be empty.
 ///
 /// Source: bbolt v1.5.0, `bucket.go`, `MaxValueSize`.
 pub const VALUE_BYTES_MAX: usize = (1 << 31) - 2;

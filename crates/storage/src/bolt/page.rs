@@ -1,4 +1,4 @@
-//! Pages that are read: the header, the elements, and whether they can be believed.
+//! Parses and validates bbolt pages.
 //!
 //! The layout is in `docs/formats/bolt.md`.
 
@@ -17,23 +17,20 @@ impl fmt::Display for PageId {
     }
 }
 
-/// Length of a page's header, in bytes.
 pub(super) const HEADER_BYTES: usize = 16;
-/// Length of what a page knows of one element beside key and value, in bytes.
+/// Size of an element header, excluding key and value.
 pub(super) const ELEMENT_BYTES: usize = 16;
-/// Length of a bucket's header, in bytes.
 pub(super) const BUCKET_BYTES: usize = 16;
-/// The first page that is no meta page.
+/// The first page after the meta pages.
 pub(super) const FIRST_PAGE: PageId = PageId(2);
 /// Flag of a leaf's element whose value is a bucket.
 pub(super) const BUCKET_FLAG: u32 = 1;
 
-/// What a page of a tree is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Its elements are keys and the pages below.
+    /// Keys and child page IDs.
     Branch,
-    /// Its elements are keys and values.
+    /// Keys and values.
     Leaf,
 }
 
@@ -52,13 +49,12 @@ impl Kind {
     }
 }
 
-/// The header of a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) id: PageId,
     pub(super) flags: u16,
     pub(super) count: u16,
-    /// Number of pages that follow and belong to this one.
+    /// Number of overflow pages that follow.
     pub(super) overflow: u32,
 }
 
@@ -81,7 +77,7 @@ impl Header {
     }
 }
 
-/// A page whose elements lie inside of it, one behind the other, with ascending keys.
+/// A page whose elements are in bounds, do not overlap and have ascending keys.
 #[derive(Debug)]
 pub(super) struct Page {
     kind: Kind,
@@ -90,9 +86,8 @@ pub(super) struct Page {
     bytes: Vec<u8>,
 }
 
-/// Where the parts of one element lie in the page.
 struct Element {
-    /// Flags of a leaf's element; of a branch's nothing.
+    /// 0 for branch elements.
     flags: u32,
     key: usize,
     value: usize,
@@ -104,7 +99,7 @@ impl Page {
     ///
     /// # Errors
     ///
-    /// The first thing that cannot be.
+    /// The first problem found.
     pub(super) fn parse(bytes: Vec<u8>) -> Result<Self, PageDamage> {
         let header = bytes.first_chunk().map(Header::decode);
         let header = header.ok_or(PageDamage::Count(0))?;
@@ -119,19 +114,19 @@ impl Page {
     }
 
     fn check_elements(&self) -> Result<(), PageDamage> {
-        let mut free = HEADER_BYTES + self.count * ELEMENT_BYTES;
-        let mut before: &[u8] = &[];
+        let mut previous_end = HEADER_BYTES + self.count * ELEMENT_BYTES;
+        let mut previous_key: &[u8] = &[];
         for index in 0..self.count {
-            let place = self.place(index).ok_or(PageDamage::Element(index))?;
-            if place.key < free || place.end > self.bytes.len() {
+            let offsets = self.place(index).ok_or(PageDamage::Element(index))?;
+            if offsets.key < previous_end || offsets.end > self.bytes.len() {
                 return Err(PageDamage::Element(index));
             }
-            free = place.end;
-            let key = &self.bytes[place.key..place.value];
-            if key <= before || key.len() > KEY_BYTES_MAX {
+            previous_end = offsets.end;
+            let key = &self.bytes[offsets.key..offsets.value];
+            if key <= previous_key || key.len() > KEY_BYTES_MAX {
                 return Err(PageDamage::Key(index));
             }
-            before = key;
+            previous_key = key;
         }
         Ok(())
     }
@@ -144,21 +139,21 @@ impl Page {
         self.count
     }
 
-    /// Length of the run, in bytes.
+    /// Includes overflow pages.
     pub(super) fn length(&self) -> u64 {
         self.bytes.len() as u64
     }
 
-    /// Key of an element. The index must be below the count, here and below.
+    /// `index` must be in bounds, as for the other accessors.
     pub(super) fn key(&self, index: usize) -> &[u8] {
-        let place = self.checked(index);
-        &self.bytes[place.key..place.value]
+        let offsets = self.checked(index);
+        &self.bytes[offsets.key..offsets.value]
     }
 
     /// Value of a leaf's element.
     pub(super) fn value(&self, index: usize) -> &[u8] {
-        let place = self.checked(index);
-        &self.bytes[place.value..place.end]
+        let offsets = self.checked(index);
+        &self.bytes[offsets.value..offsets.end]
     }
 
     /// Whether a leaf's element is a bucket.
@@ -166,7 +161,7 @@ impl Page {
         self.checked(index).flags & BUCKET_FLAG != 0
     }
 
-    /// The page below a branch's element.
+    /// The child page of a branch element.
     pub(super) fn child(&self, index: usize) -> PageId {
         let at = HEADER_BYTES + index * ELEMENT_BYTES;
         let low = u64::from(self.number(at + 8));
@@ -176,10 +171,10 @@ impl Page {
 
     fn checked(&self, index: usize) -> Element {
         self.place(index)
-            .expect("every element was looked at when the page was read")
+            .expect("elements were validated by parse")
     }
 
-    /// None when the numbers of an element leave the range of numbers.
+    /// Returns `None` if an offset overflows.
     fn place(&self, index: usize) -> Option<Element> {
         let at = HEADER_BYTES + index * ELEMENT_BYTES;
         let (flags, position, key_length, value_length) = match self.kind {
@@ -202,7 +197,7 @@ impl Page {
         })
     }
 
-    /// A number in the table of elements, which was seen to fit when the page was read.
+    /// `at` must be within the element table, whose size `parse` has checked.
     fn number(&self, at: usize) -> u32 {
         let mut number = [0; 4];
         number.copy_from_slice(&self.bytes[at..at + 4]);

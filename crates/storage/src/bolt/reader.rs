@@ -1,4 +1,4 @@
-//! The reader: an open file and its buckets.
+//! Opens a bbolt file and lists its buckets.
 
 use std::io;
 use std::ops::Range;
@@ -10,20 +10,20 @@ use super::error::{MetaDamage, PageDamage, ReadError};
 use super::meta::{META_PAGE_BYTES, Meta, NO_FREELIST, PAGE_SIZES};
 use super::page::{BUCKET_BYTES, FIRST_PAGE, HEADER_BYTES, Header, Kind, Page, PageId};
 
-/// Bytes that can be read at any place: a file, or a slice in memory.
+/// Random-access bytes: a file or a slice.
 pub trait Source {
     /// Length in bytes.
     ///
     /// # Errors
     ///
-    /// What the disk says.
+    /// Any I/O error.
     fn length(&self) -> io::Result<u64>;
 
     /// Reads up to `buffer.len()` bytes; fewer only at the end, 0 beyond it.
     ///
     /// # Errors
     ///
-    /// What the disk says.
+    /// Any I/O error.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
 }
 
@@ -50,8 +50,8 @@ impl Source for &[u8] {
     }
 }
 
-/// An open file that nobody changes. Bytes behind its last page are not looked at, so a saved
-/// snapshot with its SHA-256 at the end is read like the file it was made from.
+/// Reads a bbolt file, which must not change meanwhile. Bytes after the last page, such as a saved snapshot's
+/// SHA-256, are ignored.
 #[derive(Debug)]
 pub struct Reader<S> {
     source: S,
@@ -64,7 +64,7 @@ pub struct Reader<S> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bucket {
     name: Vec<u8>,
-    /// The leaf of the root tree that the bucket is found in.
+    /// The root tree leaf that contains the bucket.
     page: PageId,
     root: Root,
 }
@@ -72,7 +72,7 @@ pub struct Bucket {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Root {
     Page(PageId),
-    /// The only page, which is stored in the root tree. It is not longer than a page.
+    /// The bucket's only page, stored in the root tree. At most one page long.
     Inline(Vec<u8>),
 }
 
@@ -125,13 +125,13 @@ impl<S: Source> Reader<S> {
         self.meta.page_bytes
     }
 
-    /// Number of the transaction that wrote the state of the file.
+    /// ID of the last committed transaction.
     #[must_use]
     pub fn transaction(&self) -> u64 {
         self.meta.transaction
     }
 
-    /// Bytes that the file needs; it may be longer.
+    /// Total size of all pages. The file may be longer.
     #[must_use]
     pub fn image_bytes(&self) -> u64 {
         self.meta.pages * u64::from(self.meta.page_bytes)
@@ -189,13 +189,12 @@ impl<S: Source> Reader<S> {
         Ok(Pairs::new(cursor))
     }
 
-    /// Reads a page run that `parent` points to, unless the numbers of its pages are refused as
-    /// `on_the_way` to it. The rest of a long run is asked for only after that.
+    /// Reads the page run that `parent` points to. Checks for cycles before reading the overflow pages.
     pub(super) fn page(
         &self,
         parent: PageId,
         id: PageId,
-        on_the_way: impl Fn(&Range<u64>) -> bool,
+        overlaps_ancestor: impl Fn(&Range<u64>) -> bool,
     ) -> Result<Page, ReadError> {
         if id < FIRST_PAGE || id.0 >= self.meta.pages {
             return Err(self.damaged(parent, PageDamage::Pointer(id)));
@@ -213,7 +212,7 @@ impl<S: Source> Reader<S> {
         let Some(run_bytes) = run_bytes.ok().filter(|_| run.end <= self.meta.pages) else {
             return Err(self.damaged(id, PageDamage::Overflow(header.overflow)));
         };
-        if on_the_way(&run) {
+        if overlaps_ancestor(&run) {
             return Err(self.damaged(parent, PageDamage::Cycle(id)));
         }
         if run_bytes > page_bytes {
@@ -233,7 +232,6 @@ impl<S: Source> Reader<S> {
         }
     }
 
-    /// Where a page of the file begins.
     pub(super) fn offset(&self, id: PageId) -> u64 {
         id.0 * u64::from(self.meta.page_bytes)
     }
@@ -254,7 +252,6 @@ impl<S: Source> Reader<S> {
         })
     }
 
-    /// What an element of the root tree tells of a bucket.
     fn bucket_at(&self, page: PageId, leaf: &Page, index: usize) -> Result<Bucket, ReadError> {
         if !leaf.is_bucket(index) {
             return Err(self.damaged(page, PageDamage::ElementKind(index)));
@@ -264,7 +261,7 @@ impl<S: Source> Reader<S> {
         let (header, inline) = value
             .split_first_chunk::<BUCKET_BYTES>()
             .ok_or_else(unreadable)?;
-        // Behind the id of the root stands a counter that etcd does not use.
+        // The root page ID is followed by a sequence number that etcd does not use.
         let [a, b, c, d, e, f, g, h, ..] = *header;
         let root = match u64::from_le_bytes([a, b, c, d, e, f, g, h]) {
             0 if inline.len() > self.meta.page_bytes as usize => return Err(unreadable()),
@@ -286,11 +283,11 @@ pub struct Buckets<'r, S> {
 }
 
 impl<S: Source> Buckets<'_, S> {
-    /// The next bucket; none behind the last.
+    /// Returns the next bucket, or `None` at the end.
     ///
     /// # Errors
     ///
-    /// [`ReadError::Damaged`], [`ReadError::Disk`]. The walk is over then.
+    /// [`ReadError::Damaged`] or [`ReadError::Disk`]. The cursor must not be used afterwards.
     #[expect(
         clippy::should_implement_trait,
         reason = "each step may fail, which for loops would hide"
@@ -312,7 +309,7 @@ fn length(source: &impl Source) -> Result<u64, ReadError> {
     })
 }
 
-/// The meta page at an offset; the inner error when it cannot be used.
+/// The outer error is an I/O error, the inner one an invalid page.
 fn read_meta(source: &impl Source, offset: u64) -> Result<Result<Meta, MetaDamage>, ReadError> {
     let mut page = [0; META_PAGE_BYTES];
     let count = source
@@ -344,7 +341,7 @@ fn read_second_meta(
     }))
 }
 
-/// The second meta page when the first, which would tell where it is, is lost.
+/// Probes all page sizes, for when the first meta page is invalid.
 fn find_second_meta(
     source: &impl Source,
     file_bytes: u64,

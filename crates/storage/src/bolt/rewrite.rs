@@ -1,26 +1,24 @@
-//! A finished file once more, with a few pairs changed.
+//! Copies a bbolt file with some pairs changed.
 //!
-//! bbolt changes a file in place; we write it anew, which also leaves no free pages behind. The
-//! pairs of the old file stream through, the changes are merged in where their keys belong.
+//! The old file's pairs are streamed and merged with the changes. The copy has no free pages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
 use super::{ReadError, Reader, Sizer, Source, WriteError, Writer};
 
-/// What a copy has different from its original.
+/// Changes to apply while copying a file.
 #[derive(Clone, Debug, Default)]
 pub struct Patch {
-    /// Buckets whose pairs are left out; what is put into them stays.
+    /// Buckets whose existing pairs are dropped. Puts in this patch still apply.
     cleared: BTreeSet<Vec<u8>>,
-    /// For each bucket the keys that differ; none: removed.
     pairs: BTreeMap<Vec<u8>, Changed>,
 }
 
-/// The pairs of one bucket that differ.
+/// New values by key. `None` removes the key.
 type Changed = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
-/// Why a copy could not be made.
+/// Reasons a rewrite fails.
 #[derive(Debug, thiserror::Error)]
 pub enum RewriteError {
     /// The original cannot be read.
@@ -32,13 +30,13 @@ pub enum RewriteError {
 }
 
 impl Patch {
-    /// No difference.
+    /// Creates an empty patch.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Leaves out the pairs of a bucket, but not the bucket.
+    /// Drops a bucket's existing pairs but keeps the bucket.
     pub fn clear(&mut self, bucket: &[u8]) {
         self.cleared.insert(bucket.to_vec());
     }
@@ -48,7 +46,7 @@ impl Patch {
         self.set(bucket, key, Some(value.to_vec()));
     }
 
-    /// Leaves out a pair.
+    /// Removes a key.
     pub fn remove(&mut self, bucket: &[u8], key: &[u8]) {
         self.set(bucket, key, None);
     }
@@ -59,17 +57,16 @@ impl Patch {
     }
 }
 
-/// One step of the walk through a copy.
 enum Item<'a> {
     Bucket(&'a [u8]),
     Pair(&'a [u8], &'a [u8]),
 }
 
-/// Writes the copy; gives the output back, which is not flushed.
+/// Writes a patched copy of `file` and returns the output without flushing it.
 ///
 /// # Errors
 ///
-/// [`RewriteError`]. What was written until then is no file.
+/// [`RewriteError`]. The partial output is invalid.
 pub fn rewrite<S: Source, W: Write>(
     file: &Reader<S>,
     patch: &Patch,
@@ -90,7 +87,7 @@ pub fn rewrite<S: Source, W: Write>(
 
 type Take<'t> = &'t mut dyn FnMut(Item<'_>) -> Result<(), WriteError>;
 
-fn walk<S: Source>(file: &Reader<S>, patch: &Patch, take: Take<'_>) -> Result<(), RewriteError> {
+fn walk<S: Source>(file: &Reader<S>, patch: &Patch, visit: Take<'_>) -> Result<(), RewriteError> {
     let mut names = BTreeSet::new();
     let mut buckets = file.buckets()?;
     while let Some(bucket) = buckets.next()? {
@@ -98,8 +95,8 @@ fn walk<S: Source>(file: &Reader<S>, patch: &Patch, take: Take<'_>) -> Result<()
     }
     names.extend(patch.pairs.keys().cloned());
     for name in names {
-        take(Item::Bucket(&name))?;
-        walk_bucket(file, &name, patch, take)?;
+        visit(Item::Bucket(&name))?;
+        walk_bucket(file, &name, patch, visit)?;
     }
     Ok(())
 }
@@ -108,10 +105,10 @@ fn walk_bucket<S: Source>(
     file: &Reader<S>,
     name: &[u8],
     patch: &Patch,
-    take: Take<'_>,
+    visit: Take<'_>,
 ) -> Result<(), RewriteError> {
     let mut put = |key: &[u8], value: Option<&[u8]>| match value {
-        Some(value) => take(Item::Pair(key, value)),
+        Some(value) => visit(Item::Pair(key, value)),
         None => Ok(()),
     };
     let mut changed = patch.pairs.get(name).into_iter().flatten().peekable();
@@ -146,12 +143,12 @@ mod tests {
         let mut content = Content::new();
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
         while let Some(bucket) = buckets.next().unwrap() {
-            let mut shown = Vec::new();
+            let mut entries = Vec::new();
             let mut pairs = reader.pairs(&bucket).unwrap();
             while let Some((key, value)) = pairs.next().unwrap() {
-                shown.push((text(key), text(value)));
+                entries.push((text(key), text(value)));
             }
-            content.push((text(bucket.name()), shown));
+            content.push((text(bucket.name()), entries));
         }
         content
     }

@@ -1,9 +1,8 @@
-//! What etcd keeps in its backend file: names of buckets, names of keys, encodings of numbers.
+//! The bucket names, keys and encodings of etcd's backend file.
 //!
-//! Numbers are big-endian, so that keys sort as their numbers do. The values of `members` and of
-//! the meta key `confState` are JSON; those of `key`, `lease`, `authUsers` and `authRoles` and the
-//! keys of `alarm` are messages of `kvorum_proto`. All of these are the matter of who owns the
-//! state; here are bytes only.
+//! Numbers are big-endian, so keys sort numerically. The values of `members` and of the meta key `confState`
+//! are JSON. The values of `key`, `lease`, `authUsers` and `authRoles` and the keys of `alarm` are protobuf
+//! messages. Callers decode those.
 //!
 //! Source: etcd v3.7.1, `server/storage/schema` (`bucket.go`, `cindex.go`, `lease.go`, `auth.go`,
 //! `membership.go`) and `server/storage/mvcc/revision.go`.
@@ -12,13 +11,13 @@ use kvorum_proto::ids::{LeaseId, MemberId};
 
 /// Bucket of all changes of keys: [`RevisionKey`] to `mvccpb.KeyValue`.
 pub const KEY: &[u8] = b"key";
-/// Bucket of what the file knows of itself, see [`meta`].
+/// Bucket of file metadata; see [`meta`].
 pub const META: &[u8] = b"meta";
 /// Bucket of leases: [`lease_key`] to `leasepb.Lease`.
 pub const LEASE: &[u8] = b"lease";
 /// Bucket of active alarms: `etcdserverpb.AlarmMember` as the key, and an empty value.
 pub const ALARM: &[u8] = b"alarm";
-/// Bucket of what the cluster agreed on, see [`cluster`].
+/// Bucket of cluster-wide settings; see [`cluster`].
 pub const CLUSTER: &[u8] = b"cluster";
 /// Bucket of members: [`member_key`] to JSON.
 pub const MEMBERS: &[u8] = b"members";
@@ -31,7 +30,7 @@ pub const AUTH_USERS: &[u8] = b"authUsers";
 /// Bucket of roles: name to `authpb.Role`.
 pub const AUTH_ROLES: &[u8] = b"authRoles";
 
-/// All buckets, in the order in which they stand in a file. etcd makes all of them at once.
+/// All buckets, in file order. etcd always creates all of them.
 pub const BUCKETS: [&[u8]; 10] = [
     ALARM,
     AUTH,
@@ -56,9 +55,9 @@ pub mod meta {
     pub const TERM: &[u8] = b"term";
     /// JSON of the voters and learners at that index. Missing before 3.5.
     pub const CONF_STATE: &[u8] = b"confState";
-    /// Revision up to which a compaction was begun, a [`super::RevisionKey`] with sub revision 0.
+    /// Revision of the last compaction started, a [`super::RevisionKey`] with sub revision 0.
     pub const SCHEDULED_COMPACT: &[u8] = b"scheduledCompactRev";
-    /// Revision up to which a compaction is done, in the same form.
+    /// Revision of the last compaction finished, in the same form.
     pub const FINISHED_COMPACT: &[u8] = b"finishedCompactRev";
     /// Version of the file as text, such as `3.6.0`. Missing before 3.6.
     pub const STORAGE_VERSION: &[u8] = b"storageVersion";
@@ -68,7 +67,7 @@ pub mod meta {
 pub mod cluster {
     /// Version of the cluster as text, such as `3.5.0`.
     pub const CLUSTER_VERSION: &[u8] = b"clusterVersion";
-    /// JSON of a downgrade that is going on.
+    /// JSON of the downgrade in progress.
     pub const DOWNGRADE: &[u8] = b"downgrade";
 }
 
@@ -78,35 +77,35 @@ pub mod auth {
     pub const ENABLED: &[u8] = b"authEnabled";
     /// Revision of users and roles, a [`super::number`].
     pub const REVISION: &[u8] = b"authRevision";
-    /// Value of [`ENABLED`] when requests are checked.
+    /// Value of [`ENABLED`] when authentication is on.
     pub const ON: &[u8] = &[1];
-    /// Value of [`ENABLED`] when they are not.
+    /// Value of [`ENABLED`] when authentication is off.
     pub const OFF: &[u8] = &[0];
 }
 
-/// Bytes that are none of the encodings here.
+/// A key or value has an invalid encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SchemaError {
-    /// Not the key of a revision.
-    #[error("no revision: wrong length, separator or mark, or negative")]
+    /// Not a revision key.
+    #[error("invalid revision key: wrong length, separator or tombstone marker, or negative revision")]
     Revision,
     /// Not a number of eight bytes.
-    #[error("no number: {0} bytes instead of 8")]
+    #[error("invalid integer: {0} bytes instead of 8")]
     Number(usize),
-    /// Not the id of a member as text.
-    #[error("no member id in hexadecimal digits")]
+    /// Not a hexadecimal member ID.
+    #[error("invalid hexadecimal member ID")]
     Member,
 }
 
-/// Length of the key of a revision without mark, in bytes.
+/// Length of a revision key without the tombstone marker.
 const REVISION_BYTES: usize = 17;
-/// Place of the byte between main and sub revision.
+/// Offset of the byte between main and sub revision.
 const SEPARATOR_AT: usize = 8;
 const SEPARATOR: u8 = b'_';
-/// A last byte of a key that says: the change was a deletion.
+/// Appended to the revision key of a delete.
 const TOMBSTONE: u8 = b't';
 
-/// Key of bucket [`KEY`]: which change it is.
+/// A key in bucket [`KEY`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RevisionKey {
     /// Main revision, not negative.
@@ -124,7 +123,7 @@ impl RevisionKey {
         Self::bytes(self.tombstone)
     }
 
-    /// The same for any revision.
+    /// Length of any revision key, with or without the tombstone marker.
     #[must_use]
     pub fn bytes(tombstone: bool) -> usize {
         REVISION_BYTES + usize::from(tombstone)
@@ -137,7 +136,7 @@ impl RevisionKey {
         bytes[..length].to_vec()
     }
 
-    /// The key as the first of these bytes, and how many of them.
+    /// Encodes without allocating. Returns the array and its used length.
     #[must_use]
     pub fn encode_in_place(self) -> ([u8; REVISION_BYTES + 1], usize) {
         let mut bytes = [0; REVISION_BYTES + 1];
@@ -148,7 +147,7 @@ impl RevisionKey {
         (bytes, self.encoded_bytes())
     }
 
-    /// The key that these bytes are.
+    /// Decodes a revision key.
     ///
     /// # Errors
     ///

@@ -12,7 +12,6 @@ type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 /// Buckets by name.
 type Content = Vec<(Vec<u8>, Pairs)>;
 
-/// The file with this content.
 fn write(content: &Content) -> Vec<u8> {
     let mut sizer = Sizer::new();
     for (name, pairs) in content {
@@ -33,12 +32,11 @@ fn write(content: &Content) -> Vec<u8> {
     assert_eq!(
         file.len() as u64,
         layout.file_bytes(),
-        "the length foretold"
+        "file length must match the layout"
     );
     file
 }
 
-/// The content of a file.
 fn read(file: &[u8]) -> Result<Content, ReadError> {
     let reader = Reader::open(file)?;
     let mut content = Content::new();
@@ -54,15 +52,14 @@ fn read(file: &[u8]) -> Result<Content, ReadError> {
     Ok(content)
 }
 
-/// What is written is read again, in a file whose pages obey the rules of the format.
+/// Also validates the page structure.
 fn check(content: &Content) {
     let file = write(content);
     assert!(read(&file).unwrap() == *content, "content differs");
     check_pages(&file);
 }
 
-/// Every page behind the meta pages is part of one tree, says the right thing about itself and is
-/// filled as it should be.
+/// Every page after the meta pages must belong to exactly one tree and be properly filled.
 fn check_pages(file: &[u8]) {
     let reader = Reader::open(file).unwrap();
     assert_eq!(reader.image_bytes(), file.len() as u64);
@@ -88,11 +85,11 @@ fn check_pages(file: &[u8]) {
         check_fill(&page);
         next += page.length() / PAGE_BYTES as u64;
     }
-    // The root tree's own root is what no page points to: it is written last.
+    // Nothing points to the root tree's root, which is written last.
     children.retain(|child| *child != 0);
     children.push(*runs.last().unwrap());
     children.sort_unstable();
-    assert_eq!(children, runs, "each page once");
+    assert_eq!(children, runs, "each page must be referenced once");
 }
 
 fn check_inline(bucket: &[u8]) {
@@ -106,14 +103,14 @@ fn check_inline(bucket: &[u8]) {
 
 fn check_fill(page: &Page) {
     if page.kind() == Kind::Branch {
-        assert!(page.count() >= 2, "a branch has two elements");
+        assert!(page.count() >= 2, "a branch has at least two elements");
     }
     let overflows = page.length() > PAGE_BYTES as u64;
     if overflows && page.count() > 3 {
-        // Only the last element may reach out of the page: it was held for another.
+        // Only a deferred last element may cause an overflow.
         let last = page.count() - 1;
         let size = 16 + page.key(last).len() + page.value(last).len();
-        assert!(size > PAGE_BYTES / 10, "small pairs need no more pages");
+        assert!(size > PAGE_BYTES / 10, "small pairs must not cause overflow pages");
     }
 }
 
@@ -233,7 +230,7 @@ fn output_can_be_drained_between_pairs() {
     for (key, value) in &content[0].1 {
         writer.pair(key, value).unwrap();
         let part = std::mem::take(writer.output_mut());
-        assert!(part.len() <= 3 * PAGE_BYTES, "a step gives out few pages");
+        assert!(part.len() <= 3 * PAGE_BYTES, "one pair must emit at most three pages");
         drained.extend(part);
     }
     drained.extend(writer.finish().unwrap());
@@ -254,7 +251,7 @@ fn the_longest_values_share_a_page_only_where_32_bits_reach() {
         let pair = 16 + KEY_BYTES_MAX as u64 + VALUE_BYTES_MAX as u64;
         (16 + count * pair).div_ceil(PAGE_BYTES as u64)
     };
-    // Meta pages, the leaf of the root, and the leaves; behind two leaves a branch of two keys.
+    // Two meta pages, the root leaf and the data leaves. Two leaves also need a branch with two keys.
     assert_eq!(pages(1), 3 + run(1));
     assert_eq!(pages(2), 3 + run(2));
     assert_eq!(pages(3), 3 + run(2) + run(1) + 17);
@@ -280,7 +277,7 @@ fn pairs_that_cannot_be_written_are_refused() {
         &|w| w.bucket(b"b").and_then(|()| w.pair(b"k", b"v")),
         "written",
     );
-    let order = "key or bucket name is not above the one before";
+    let order = "keys and bucket names must be in ascending order";
     check(&|w| w.bucket(b"b").and_then(|()| w.bucket(b"b")), order);
     let twice = |w: &mut Writer<_>| {
         w.bucket(b"b")?;
@@ -288,22 +285,22 @@ fn pairs_that_cannot_be_written_are_refused() {
         w.pair(b"k", b"v")
     };
     check(&twice, order);
-    let key = "key of 0 bytes, it must have 1 to 32768";
+    let key = "key length is 0 bytes, must be 1 to 32768";
     check(&|w| w.bucket(b""), key);
     check(&|w| w.bucket(b"b").and_then(|()| w.pair(b"", b"v")), key);
-    let key = "key of 32769 bytes, it must have 1 to 32768";
+    let key = "key length is 32769 bytes, must be 1 to 32768";
     let long = vec![0; KEY_BYTES_MAX + 1];
     check(&|w| w.bucket(b"b").and_then(|()| w.pair(&long, b"")), key);
-    check(&|w| w.pair(b"k", b"v"), "a pair outside of any bucket");
-    let layout_differs = "pairs differ from the ones that the layout was made from";
-    let much = |w: &mut Writer<_>| w.bucket(b"b").and_then(|()| w.pair(b"k", &[0; 5_000]));
-    check(&much, layout_differs);
+    check(&|w| w.pair(b"k", b"v"), "key written before the first bucket");
+    let layout_differs = "written data does not match the precomputed file layout";
+    let oversized = |w: &mut Writer<_>| w.bucket(b"b").and_then(|()| w.pair(b"k", &[0; 5_000]));
+    check(&oversized, layout_differs);
     let mut writer = Writer::new(Vec::new(), layout).unwrap();
     writer.bucket(b"b").unwrap();
     let more = (0..100_u8).try_for_each(|key| writer.pair(&[key], &[0; 5_000]));
     assert!(
         matches!(more, Err(WriteError::Layout)),
-        "noticed on the way"
+        "mismatch must be detected before finish"
     );
     assert!(writer.output_mut().len() as u64 <= layout.file_bytes());
     let mut sizer = Sizer::new();

@@ -1,4 +1,4 @@
-//! The writer: a whole file from sorted pairs, in two passes.
+//! Writes a bbolt file from sorted pairs, in two passes.
 
 use std::io::Write;
 
@@ -8,13 +8,12 @@ use super::error::WriteError;
 use super::meta::{Meta, NO_FREELIST};
 use super::page::{Kind, PageId};
 
-/// The transaction that the file says it is from. The second meta page has the one before, as in a
-/// snapshot that bbolt makes.
+/// The transaction ID in the first meta page. The second has the previous one, as in bbolt's own snapshots.
 ///
 /// Source: bbolt v1.5.0, `tx.go`, `WriteTo`.
 const TRANSACTION: u64 = 2;
 
-/// Where things will lie in a file, known before its first byte is written.
+/// A file's page count and root page, computed before writing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Layout {
     pages: u64,
@@ -29,7 +28,7 @@ impl Layout {
     }
 }
 
-/// The first pass: takes the lengths of all pairs and makes the layout.
+/// The first pass: computes the layout from the lengths of all pairs.
 #[derive(Debug)]
 pub struct Sizer {
     builder: Builder<Nowhere>,
@@ -45,7 +44,7 @@ impl Output for Nowhere {
 }
 
 impl Sizer {
-    /// A layout without buckets yet.
+    /// Creates a planner for an empty file.
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -53,7 +52,7 @@ impl Sizer {
         }
     }
 
-    /// Begins a bucket; names ascend.
+    /// Starts a bucket. Names must ascend.
     ///
     /// # Errors
     ///
@@ -62,7 +61,7 @@ impl Sizer {
         self.builder.bucket(name)
     }
 
-    /// Adds a pair to the bucket begun last; the lengths are in bytes.
+    /// Adds a pair with these lengths to the current bucket.
     ///
     /// # Errors
     ///
@@ -89,22 +88,23 @@ impl Default for Sizer {
     }
 }
 
-/// The second pass: takes the pairs themselves and writes the file from its first byte to its last.
+/// The second pass: writes the file sequentially.
 ///
-/// The output may be drained in between, see [`Writer::output_mut`]; what a step adds to it is at
-/// most one page run per level of a tree, in three parts each: give a file a buffer. After an error the output is no valid file.
+/// The output may be drained between calls; see [`Writer::output_mut`]. Each call writes at most one page run
+/// per tree level, in three small writes each, so files should be buffered. After an error the output is
+/// invalid.
 #[derive(Debug)]
 pub struct Writer<W> {
     builder: Builder<Stream<W>>,
     layout: Layout,
-    /// The key before, to check the order; cleared with each bucket.
+    /// The previous key of this bucket, for checking the order.
     last_key: Vec<u8>,
 }
 
 #[derive(Debug)]
 struct Stream<W> {
     output: W,
-    /// Number of pages that the layout has.
+    /// The page count in the layout.
     pages: u64,
 }
 
@@ -151,7 +151,7 @@ impl<W: Write> Writer<W> {
         })
     }
 
-    /// Begins a bucket; names ascend.
+    /// Starts a bucket. Names must ascend.
     ///
     /// # Errors
     ///
@@ -161,7 +161,7 @@ impl<W: Write> Writer<W> {
         self.builder.bucket(name)
     }
 
-    /// Adds a pair to the bucket begun last; keys ascend.
+    /// Adds a pair to the current bucket. Keys must ascend.
     ///
     /// # Errors
     ///
@@ -176,12 +176,12 @@ impl<W: Write> Writer<W> {
         Ok(())
     }
 
-    /// The output, for a caller that takes away what is in it.
+    /// Returns the output, so that the caller can drain it.
     pub fn output_mut(&mut self) -> &mut W {
         &mut self.builder.pages.output.output
     }
 
-    /// Writes what is left and gives the output back. It is not flushed.
+    /// Writes the remaining pages and returns the output without flushing it.
     ///
     /// # Errors
     ///

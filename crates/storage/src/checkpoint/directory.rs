@@ -1,4 +1,4 @@
-//! The files of the state, one operation at a time.
+//! File operations on manifests and segments.
 
 use std::io;
 use std::ops::Range;
@@ -14,10 +14,10 @@ use super::{
 use crate::segment::{Damage, Segment, SegmentId};
 use crate::vfs::{DiskSpace, FILE_MODE, OpenMode, Vfs, VfsFile};
 
-/// How much is written to a file in one call to the disk.
+/// Maximum size of one write call.
 const WRITE_BYTES: usize = 1 << 20;
 
-/// The directory of the state.
+/// The directory that holds the manifest and the segments.
 #[derive(Clone, Debug)]
 pub struct Directory<V> {
     vfs: V,
@@ -25,37 +25,37 @@ pub struct Directory<V> {
 }
 
 impl<V: Vfs> Directory<V> {
-    /// The state in this directory, which must exist. Touches nothing.
+    /// The directory must exist. Does no I/O.
     pub fn new(vfs: V, path: PathBuf) -> Self {
         Directory { vfs, path }
     }
 
-    /// Where it is.
+    /// The directory's path.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The room on its disk.
+    /// Returns the free and total space of the directory's file system.
     ///
     /// # Errors
     ///
-    /// [`StateError`] when the disk cannot tell.
+    /// [`StateError`] on an I/O error.
     pub fn space(&self) -> Result<DiskSpace, StateError> {
         let space = self.vfs.space(&self.path);
-        space.map_err(|error| failed(&self.path, "looking for room on its disk", error))
+        space.map_err(|error| failed(&self.path, "reading free disk space", error))
     }
 
-    /// Reads the manifest; `None` when there is none. Changes nothing.
+    /// Reads the manifest, if there is one.
     ///
     /// # Errors
     ///
-    /// [`StateError`] when the disk refuses or the manifest is damaged.
+    /// [`StateError`] on an I/O error or a corrupt manifest.
     pub fn manifest(&self) -> Result<Option<Manifest>, StateError> {
         self.read_manifest(MANIFEST_NAME)
     }
 
-    /// Where the manifest is.
+    /// The manifest's path.
     #[must_use]
     pub fn manifest_path(&self) -> PathBuf {
         self.path.join(MANIFEST_NAME)
@@ -79,7 +79,7 @@ impl<V: Vfs> Directory<V> {
         }
     }
 
-    /// Reads the manifest of a received state; `None` when there is none. Changes nothing.
+    /// Reads the manifest of a received snapshot, if there is one.
     ///
     /// # Errors
     ///
@@ -88,7 +88,7 @@ impl<V: Vfs> Directory<V> {
         self.read_manifest(RECEIVED_MANIFEST_NAME)
     }
 
-    /// Writes down a received state beside the own one. Its segments must be durable.
+    /// Writes a received snapshot's manifest next to the current one. Its segments must be durable.
     ///
     /// # Errors
     ///
@@ -101,11 +101,11 @@ impl<V: Vfs> Directory<V> {
         )
     }
 
-    /// Makes the received state the own one.
+    /// Makes the received snapshot's manifest the current one.
     ///
     /// # Errors
     ///
-    /// [`StateError`] when the disk refuses. Which manifest is there then is not known.
+    /// [`StateError`] on an I/O error. Either manifest may then be in place.
     pub fn adopt_received(&self) -> Result<(), StateError> {
         let received = self.path.join(RECEIVED_MANIFEST_NAME);
         self.vfs
@@ -114,17 +114,17 @@ impl<V: Vfs> Directory<V> {
         self.sync_names()
     }
 
-    /// Forgets the received state. Its segments stay.
+    /// Removes the received snapshot's manifest, but not its segments.
     ///
     /// # Errors
     ///
-    /// [`StateError`] when the disk refuses.
+    /// [`StateError`] on an I/O error.
     pub fn remove_received(&self) -> Result<(), StateError> {
         self.remove(&self.path.join(RECEIVED_MANIFEST_NAME))?;
         self.sync_names()
     }
 
-    /// The error for damage in one of the segments.
+    /// Adds the file path to a segment's corruption error.
     #[must_use]
     pub fn damaged(&self, damage: Damage) -> StateError {
         let file = self.segment_path(damage.segment);
@@ -135,7 +135,7 @@ impl<V: Vfs> Directory<V> {
     ///
     /// # Errors
     ///
-    /// [`StateError`] when the disk refuses, or the file is not what was listed.
+    /// [`StateError`] on an I/O error, or if the file does not match its manifest entry.
     pub fn open_segment(&self, listed: &Listed) -> Result<Segment, StateError> {
         let segment = self.map_segment(listed.id)?;
         if Listed::of(&segment) == *listed {
@@ -146,13 +146,13 @@ impl<V: Vfs> Directory<V> {
         }
     }
 
-    /// Removes what an earlier run left behind: every segment file but the listed ones, manifests that
-    /// never took effect, and what of a leader's state had come. Call it only once the manifest is known to be the newest.
-    /// The removals need not be durable: the next start repeats them.
+    /// Removes leftovers from an earlier run: unlisted segments, temporary manifests and partly received
+    /// snapshots. Returns their names. The manifest must be known to be the newest. The removals are not
+    /// synced, because the next start repeats them.
     ///
     /// # Errors
     ///
-    /// [`StateError`] when the disk refuses.
+    /// [`StateError`] on an I/O error.
     pub fn remove_unlisted(&self, listed: &[Listed]) -> Result<Vec<String>, StateError> {
         let names = match self.vfs.list(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -162,13 +162,13 @@ impl<V: Vfs> Directory<V> {
         for name in names {
             let unlisted = SegmentId::of_file_name(&name)
                 .is_some_and(|id| listed.iter().all(|listed| listed.id != id));
-            let half_done = [
+            let temporary = [
                 NEXT_MANIFEST_NAME,
                 RECEIVED_MANIFEST_NAME,
                 NEXT_RECEIVED_MANIFEST_NAME,
                 RECEIVING_NAME,
             ];
-            if unlisted || half_done.contains(&&*name) {
+            if unlisted || temporary.contains(&&*name) {
                 self.remove(&self.path.join(&name))?;
                 removed.push(name);
             }
@@ -176,12 +176,11 @@ impl<V: Vfs> Directory<V> {
         Ok(removed)
     }
 
-    /// Writes the next bytes of a new segment; at offset 0 its file is made, and there must be none
-    /// of that name. Nothing is durable yet.
+    /// Writes a chunk of a new segment, without syncing. Offset 0 creates the file, which must not exist.
     ///
     /// # Errors
     ///
-    /// [`StateError`] when the disk refuses.
+    /// [`StateError`] on an I/O error.
     pub fn write_segment(
         &self,
         id: SegmentId,
@@ -196,11 +195,11 @@ impl<V: Vfs> Directory<V> {
         self.write(&name, mode, offset, bytes).map(drop)
     }
 
-    /// Makes the file of a new segment, for [`Directory::append_segment`]; there must be none of that name.
+    /// Creates a segment file for [`Directory::append_segment`]. It must not exist.
     ///
     /// # Errors
     ///
-    /// [`StateError`] when the disk refuses.
+    /// [`StateError`] on an I/O error.
     pub fn create_segment(&self, id: SegmentId) -> Result<V::File, StateError> {
         let name = self.segment_path(id);
         let file = self
@@ -209,12 +208,12 @@ impl<V: Vfs> Directory<V> {
         file.map_err(|error| failed(&name, "opening", error))
     }
 
-    /// Writes the next bytes of a new segment, past the page cache where the disk lets it. Nothing is durable before
+    /// Writes a chunk of a new segment, with direct I/O if possible. It is durable only after
     /// [`Directory::finish_segment`].
     ///
     /// # Errors
     ///
-    /// [`StateError`] when the disk refuses.
+    /// [`StateError`] on an I/O error.
     pub fn append_segment(
         &self,
         id: SegmentId,
@@ -226,22 +225,22 @@ impl<V: Vfs> Directory<V> {
         written.map_err(|error| failed(&self.segment_path(id), "writing", error))
     }
 
-    /// Makes a segment durable that is written to its end, and opens it. Its name is durable after
+    /// Syncs a completely written segment and opens it. Its directory entry is durable after
     /// [`Directory::sync_names`].
     ///
     /// # Errors
     ///
-    /// [`StateError`] when the disk refuses, or gives back other bytes.
+    /// [`StateError`] on an I/O error, or if the file reads back corrupt.
     pub fn finish_segment(&self, id: SegmentId) -> Result<Segment, StateError> {
         self.sync_segment(id)?;
         self.map_segment(id)
     }
 
-    /// Makes durable what was written of a segment so far.
+    /// Syncs the data written to a segment so far.
     ///
     /// # Errors
     ///
-    /// [`StateError`] when the disk refuses.
+    /// [`StateError`] on an I/O error.
     pub fn sync_segment(&self, id: SegmentId) -> Result<(), StateError> {
         let name = self.segment_path(id);
         let mut file = self
@@ -251,46 +250,46 @@ impl<V: Vfs> Directory<V> {
         file.sync().map_err(|error| failed(&name, "syncing", error))
     }
 
-    /// Makes the names of all files durable.
+    /// Makes the directory entries durable.
     ///
     /// # Errors
     ///
-    /// [`StateError`] when the disk refuses.
+    /// [`StateError`] on an I/O error.
     pub fn sync_names(&self) -> Result<(), StateError> {
         self.vfs
             .sync_directory(&self.path)
             .map_err(|error| failed(&self.path, "syncing", error))
     }
 
-    /// Replaces the manifest. Its segments, and their names, must be durable.
+    /// Atomically replaces the manifest. Its segments and their directory entries must be durable.
     ///
     /// # Errors
     ///
-    /// [`StateError`] when the disk refuses. Which manifest is there then is not known.
+    /// [`StateError`] on an I/O error. Either manifest may then be in place.
     pub fn replace_manifest(&self, manifest: &Manifest) -> Result<(), StateError> {
         self.write_manifest(NEXT_MANIFEST_NAME, MANIFEST_NAME, manifest)
     }
 
-    /// Each manifest has a name of its own while it is written: a checkpoint and a state that is received are written at
-    /// the same time, by different threads.
+    /// Each manifest needs its own temporary name, because a checkpoint and a received snapshot can be
+    /// written concurrently.
     fn write_manifest(
         &self,
-        next: &str,
+        temp_name: &str,
         name: &str,
         manifest: &Manifest,
     ) -> Result<(), StateError> {
-        let (next, name) = (self.path.join(next), self.path.join(name));
-        let left_over = self.vfs.exists(&next);
-        if left_over.map_err(|error| failed(&next, "looking for it", error))? {
-            self.remove(&next)?;
+        let (temp_name, name) = (self.path.join(temp_name), self.path.join(name));
+        let left_over = self.vfs.exists(&temp_name);
+        if left_over.map_err(|error| failed(&temp_name, "checking for existence", error))? {
+            self.remove(&temp_name)?;
         }
         let create = OpenMode::CreateNew { mode: FILE_MODE };
-        let mut file = self.write(&next, create, 0, &manifest.encode())?;
+        let mut file = self.write(&temp_name, create, 0, &manifest.encode())?;
         file.sync()
-            .map_err(|error| failed(&next, "syncing", error))?;
+            .map_err(|error| failed(&temp_name, "syncing", error))?;
         self.vfs
-            .rename(&next, &name)
-            .map_err(|error| failed(&next, "renaming", error))?;
+            .rename(&temp_name, &name)
+            .map_err(|error| failed(&temp_name, "renaming", error))?;
         self.sync_names()
     }
 
@@ -298,17 +297,17 @@ impl<V: Vfs> Directory<V> {
     ///
     /// # Errors
     ///
-    /// [`StateError`] when the disk refuses.
+    /// [`StateError`] on an I/O error.
     pub fn remove_segment(&self, id: SegmentId) -> Result<(), StateError> {
         self.remove(&self.segment_path(id))
     }
 
-    /// Removes all segments with a number in this range, whole or not. No manifest may list one of them.
+    /// Removes all segments with an ID in this range, even incomplete ones. No manifest may list them.
     ///
     /// # Errors
     ///
-    /// [`StateError`] when the disk refuses.
-    pub fn remove_segments(&self, numbers: Range<SegmentId>) -> Result<(), StateError> {
+    /// [`StateError`] on an I/O error.
+    pub fn remove_segments(&self, ids: Range<SegmentId>) -> Result<(), StateError> {
         let names = match self.vfs.list(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             listed => listed.map_err(|error| failed(&self.path, "listing", error))?,
@@ -316,7 +315,7 @@ impl<V: Vfs> Directory<V> {
         let found = names
             .iter()
             .filter_map(|name| SegmentId::of_file_name(name));
-        for id in found.filter(|id| numbers.contains(id)) {
+        for id in found.filter(|id| ids.contains(id)) {
             self.remove_segment(id)?;
         }
         Ok(())
@@ -368,7 +367,7 @@ impl<V: Vfs> Directory<V> {
     }
 }
 
-/// A manifest is read, not mapped: its name is given to another file while members run.
+/// Manifests are read instead of mapped, because they are replaced while the member runs.
 fn read(file: &impl VfsFile) -> io::Result<Bytes> {
     let length = usize::try_from(file.length()?).map_err(io::Error::other)?;
     let mut bytes = vec![0; length];

@@ -1,4 +1,4 @@
-//! What can go wrong with the state on disk.
+//! Errors from manifest and segment files.
 
 use std::io;
 use std::path::PathBuf;
@@ -8,36 +8,36 @@ use crate::segment;
 /// The operation that needs an inode.
 pub(super) const CREATING: &str = "creating";
 
-/// An error of the state's files. None of them may be retried on the same files.
+/// A failed operation on the checkpoint's files. It must not be retried on the same files.
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
-    /// The disk refused.
+    /// An I/O error.
     #[error("{}: {operation} failed", file.display())]
     Disk {
         /// The file or directory concerned.
         file: PathBuf,
-        /// What was being done.
+        /// The operation that failed.
         operation: &'static str,
-        /// What the disk said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The manifest cannot be what was written.
+    /// The manifest is corrupt.
     #[error(
         "{}: damaged at offset {offset}: {damage}; \
-         restore this member from its peers or a backup, the file was left as it is", file.display()
+         restore this member from its peers or a backup (the file was not modified)", file.display()
     )]
     Manifest {
         /// The manifest.
         file: PathBuf,
-        /// Where in the file, in bytes.
+        /// File offset.
         offset: u64,
         /// What is wrong there.
         damage: ManifestDamage,
     },
-    /// A segment cannot be what was written.
+    /// A segment is corrupt.
     #[error(
         "{}: damaged at offset {}: {}; \
-         restore this member from its peers or a backup, the file was left as it is",
+         restore this member from its peers or a backup (the file was not modified)",
         file.display(), damage.offset, damage.fault
     )]
     Segment {
@@ -46,10 +46,10 @@ pub enum StateError {
         /// What is wrong.
         damage: segment::Damage,
     },
-    /// A segment is there and sound, but another than the manifest lists.
+    /// A segment is valid but does not match its manifest entry.
     #[error(
         "{}: not the segment that the manifest lists; \
-         restore this member from its peers or a backup, the file was left as it is", file.display()
+         restore this member from its peers or a backup (the file was not modified)", file.display()
     )]
     OtherSegment {
         /// The segment's file.
@@ -58,14 +58,14 @@ pub enum StateError {
 }
 
 impl StateError {
-    /// Whether the disk refused because it is full.
+    /// Whether the disk is full or the quota is exceeded.
     #[must_use]
     pub fn is_full_disk(&self) -> bool {
         use io::ErrorKind::{QuotaExceeded, StorageFull};
         matches!(self, Self::Disk { source, .. } if matches!(source.kind(), StorageFull | QuotaExceeded))
     }
 
-    /// Whether the disk takes no new file, as when it has no free inode. Nothing was written, so it may be tried again.
+    /// Whether creating a file failed for lack of space or inodes. Nothing was written, so a retry is safe.
     #[must_use]
     pub fn takes_no_file(&self) -> bool {
         let is_new = matches!(self, Self::Disk { operation, .. } if *operation == CREATING);
@@ -73,20 +73,20 @@ impl StateError {
     }
 }
 
-/// What is wrong at one place of a manifest.
+/// The kind of corruption in a manifest.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestDamage {
-    /// The file ends before its parts do, or goes on behind them.
-    #[error("the file has {length} bytes, which is not its length")]
+    /// The file is truncated or has trailing bytes.
+    #[error("file size of {length} bytes does not match its header")]
     Length {
         /// Length of the file, in bytes.
         length: u64,
     },
-    /// The first bytes are not those of a manifest.
+    /// The magic number is wrong.
     #[error("not a manifest")]
     Magic,
-    /// The file is of a newer format than this release reads.
-    #[error("format version {found} is newer than {known}, the newest known")]
+    /// The format is newer than this release supports.
+    #[error("format version {found} is newer than the supported version {known}")]
     Newer {
         /// Version in the file.
         found: u32,

@@ -1,4 +1,4 @@
-//! The manifest's bytes; see `docs/formats/checkpoint.md`.
+//! Manifest encoding; see `docs/formats/checkpoint.md`.
 
 use bytes::{Buf, BufMut, Bytes};
 use kvorum_proto::ids::{LogIndex, Term};
@@ -7,46 +7,46 @@ use super::ManifestDamage;
 use crate::segment::{Place, Segment, SegmentId};
 
 const MAGIC: [u8; 8] = *b"KVORUMmf";
-/// The format that is written, and the newest that is read.
+/// The version written, and the newest supported.
 const VERSION: u32 = 1;
 /// Magic, version, number of segments, index, term, next segment, length of the body.
 const HEAD_BYTES: usize = 48;
-/// Number, length, checksum, first place, last place.
+/// ID, length, checksum, first revision, last revision.
 const LISTED_BYTES: usize = 44;
 const CHECKSUM_BYTES: usize = 4;
 
-/// A state at one log entry.
+/// Describes a checkpoint: the member's state at one log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
-    /// The last entry in it.
+    /// The last applied log entry.
     pub index: LogIndex,
     /// The term of that entry.
     pub term: Term,
-    /// No segment of this number or a higher one was ever made.
+    /// The next unused segment ID.
     pub next_segment: SegmentId,
-    /// The segments that make the history, in its order. There may be none.
+    /// The segments, in revision order. May be empty.
     pub segments: Vec<Listed>,
-    /// Everything else.
+    /// The state that is not in segments. Opaque to this crate.
     pub body: Bytes,
 }
 
-/// How a segment is recognised.
+/// The manifest's entry for one segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Listed {
-    /// Its number.
+    /// Segment ID.
     pub id: SegmentId,
     /// Length of its file.
     pub file_bytes: u64,
     /// Checksum of its tables.
     pub checksum: u32,
-    /// The first place in it.
+    /// The first revision.
     pub first: Place,
-    /// The last place in it.
+    /// The last revision.
     pub last: Place,
 }
 
 impl Listed {
-    /// The list entry of a segment.
+    /// Describes an open segment.
     #[must_use]
     pub fn of(segment: &Segment) -> Self {
         Listed {
@@ -60,7 +60,7 @@ impl Listed {
 }
 
 impl Manifest {
-    /// The bytes of the file.
+    /// Encodes the manifest file.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let list_bytes = self.segments.len() * LISTED_BYTES;
@@ -86,11 +86,11 @@ impl Manifest {
         out
     }
 
-    /// Reads the bytes of the file.
+    /// Decodes a manifest file.
     ///
     /// # Errors
     ///
-    /// Offset and damage when the bytes cannot be those of a manifest.
+    /// The offset and kind of the corruption.
     pub fn decode(file: &Bytes) -> Result<Self, (u64, ManifestDamage)> {
         let length = file.len() as u64;
         let wrong_length = (length, ManifestDamage::Length { length });
@@ -154,9 +154,9 @@ fn check(bytes: &[u8], mut checksum: &[u8]) -> Result<(), ManifestDamage> {
     }
 }
 
-fn put_place(place: Place, out: &mut Vec<u8>) {
-    out.put_i64_le(place.main);
-    out.put_u32_le(u32::try_from(place.sub).expect("a place in a segment has a 32-bit sub"));
+fn put_place(revision: Place, out: &mut Vec<u8>) {
+    out.put_i64_le(revision.main);
+    out.put_u32_le(u32::try_from(revision.sub).expect("sub revision fits in u32"));
 }
 
 fn place(list: &mut &[u8]) -> Place {

@@ -1,23 +1,20 @@
-//! Checkpoints: which segments make the state at one log entry, and everything of that state that
-//! is in no segment.
+//! Checkpoints: a member's state at one log entry, as segments plus a manifest.
 //!
-//! # Theory
+//! # Design
 //!
-//! The [`Manifest`] is the one file that says what the state is. It is replaced as a whole: written
-//! under another name, synced, renamed, and the directory synced. A segment that it does not list is
-//! no part of the state, whether it is too new (its checkpoint did not come to its end) or too old
-//! (its removal did not). So the order of a checkpoint is: segments durable, directory durable,
-//! manifest replaced; and only what comes after that may rest on it.
+//! The [`Manifest`] defines the checkpoint. It is replaced atomically: write a temporary file, sync, rename,
+//! sync the directory. Unlisted segments are leftovers of an unfinished checkpoint or removal. A checkpoint
+//! therefore syncs its segments, syncs the directory and then replaces the manifest. Nothing may rely on it
+//! before that.
 //!
-//! [`Directory`] does these things one at a time, for whoever keeps the order. The body of a
-//! manifest is bytes here: what a state is made of is known further up.
+//! [`Directory`] provides these steps, and the caller must keep the order. The manifest's body is opaque
+//! here.
 //!
 //! # Invariants
 //!
-//! - At every moment, and after a crash at every moment, the manifest is the one before or the one
-//!   after a replacement, whole.
-//! - A listed segment is on disk with the listed length and checksum, or opening is refused with
-//!   file and offset.
+//! - After any crash, the manifest is either the complete old or the complete new one.
+//! - A listed segment has the listed length and checksum, or opening it fails with an error that names the
+//!   file.
 
 mod directory;
 mod error;
@@ -29,31 +26,31 @@ pub use directory::Directory;
 pub use error::{ManifestDamage, StateError};
 pub use manifest::{Listed, Manifest};
 
-/// Name of the manifest in the directory of the state.
+/// File name of the manifest.
 pub const MANIFEST_NAME: &str = "manifest";
 
-/// Name under which the next manifest is written.
+/// Temporary name of the manifest while it is written.
 pub const NEXT_MANIFEST_NAME: &str = "manifest.tmp";
 
-/// Name of the manifest of a state that a leader sent, until it takes the place of the own one.
+/// File name of a received snapshot's manifest, until it is installed.
 pub const RECEIVED_MANIFEST_NAME: &str = "manifest.received";
 
-/// Name under which the manifest of a state that a leader sent is written.
+/// Temporary name of a received snapshot's manifest while it is written.
 pub const NEXT_RECEIVED_MANIFEST_NAME: &str = "manifest.received.tmp";
 
-/// Name of the file that the state of a leader is received into.
+/// File name of a snapshot that is being received.
 pub const RECEIVING_NAME: &str = "receiving.db";
 
-/// Name of the file in the directory of the state that names its format.
+/// Name of the file that holds the directory's format version.
 pub const FORMAT_NAME: &str = "format";
 
-/// The format of the state that this release writes, and the newest it reads.
+/// The format version written, and the newest supported.
 pub const FORMAT: u32 = 1;
 
-/// The word in front of the number in that file.
+/// The word before the version in the format file.
 pub const FORMAT_WORD: &str = "kvorum-state";
 
-/// The content of that file.
+/// Returns the contents of the format file.
 #[must_use]
 pub fn format_mark() -> String {
     format!("{FORMAT_WORD} {FORMAT}\n")

@@ -1,4 +1,4 @@
-//! Manifests in every damage, and checkpoints with a crash at every call to the disk.
+//! Tests of corrupt manifests, and of checkpoints that crash at each disk call.
 
 use std::path::PathBuf;
 
@@ -12,7 +12,7 @@ use crate::vfs::crash_disk::{CrashDisk, Fate};
 use crate::vfs::{DIRECTORY_MODE, FILE_MODE, OpenMode, Vfs, VfsFile as _};
 
 fn listed(id: u64, first: i64, last: i64) -> Listed {
-    let place = |main| Place { main, sub: 3 };
+    let revision = |main| Place { main, sub: 3 };
     Listed {
         id: SegmentId(id),
         file_bytes: 4096 + id,
@@ -41,7 +41,7 @@ fn every_flipped_bit_of_a_manifest_is_refused() {
             let mut damaged = file.clone();
             damaged[at] ^= 1 << bit;
             let refused = Manifest::decode(&damaged.into());
-            let (offset, _) = refused.expect_err("a flipped bit is noticed");
+            let (offset, _) = refused.expect_err("a flipped bit must be detected");
             assert!(offset <= file.len() as u64, "bit {bit} of byte {at}");
         }
     }
@@ -51,11 +51,11 @@ fn every_flipped_bit_of_a_manifest_is_refused() {
 fn every_cut_and_every_extension_of_a_manifest_is_refused() {
     let file = Bytes::from(sample().encode());
     for length in 0..file.len() {
-        Manifest::decode(&file.slice(..length)).expect_err("a cut manifest is refused");
+        Manifest::decode(&file.slice(..length)).expect_err("a truncated manifest must be rejected");
     }
     let mut longer = file.to_vec();
     longer.push(0);
-    Manifest::decode(&longer.into()).expect_err("a longer manifest is refused");
+    Manifest::decode(&longer.into()).expect_err("trailing bytes must be rejected");
 }
 
 #[test]
@@ -116,10 +116,10 @@ fn image(id: u64, revision: i64) -> Bytes {
     builder.finish()
 }
 
-/// Checkpoint number `round` seals one segment; every third replaces all before it by a new one.
+/// Adds one segment. Every third checkpoint also replaces all earlier segments.
 fn checkpoint(
     directory: &Directory<CrashDisk>,
-    round: u64,
+    number: u64,
     open: &mut Vec<Segment>,
 ) -> Result<(), StateError> {
     let write = |id, revision| {
@@ -130,18 +130,18 @@ fn checkpoint(
         directory.finish_segment(SegmentId(id))
     };
     let mut old = Vec::new();
-    if round.is_multiple_of(3) {
+    if number.is_multiple_of(3) {
         old = std::mem::take(open);
-        open.push(write(2 * round + 1, round as i64 - 1)?);
+        open.push(write(2 * number + 1, number as i64 - 1)?);
     }
-    open.push(write(2 * round, round as i64)?);
+    open.push(write(2 * number, number as i64)?);
     directory.sync_names()?;
     directory.replace_manifest(&Manifest {
-        index: LogIndex(round),
+        index: LogIndex(number),
         term: Term(1),
-        next_segment: SegmentId(2 * round + 2),
+        next_segment: SegmentId(2 * number + 2),
         segments: open.iter().map(Listed::of).collect(),
-        body: Bytes::from(vec![round as u8; 600]),
+        body: Bytes::from(vec![number as u8; 600]),
     })?;
     for segment in old {
         directory.remove_segment(segment.id())?;
@@ -149,43 +149,43 @@ fn checkpoint(
     Ok(())
 }
 
-/// Makes the directory and checkpoints until the power fails; returns how many came to their end.
+/// Returns the number of completed checkpoints.
 fn run(disk: &CrashDisk) -> u64 {
-    let made = disk
+    let created = disk
         .create_directory(&place(), DIRECTORY_MODE)
         .and_then(|()| disk.sync_directory(&PathBuf::from("/")));
-    if made.is_err() {
+    if created.is_err() {
         return 0;
     }
     let directory = Directory::new(disk.clone(), place());
     let mut open = Vec::new();
-    let rounds = 1..=7;
-    let ended = rounds.take_while(|round| checkpoint(&directory, *round, &mut open).is_ok());
-    ended.last().unwrap_or(0)
+    let numbers = 1..=7;
+    let completed = numbers.take_while(|number| checkpoint(&directory, *number, &mut open).is_ok());
+    completed.last().unwrap_or(0)
 }
 
-/// Opens what is there: the last checkpoint that ended, or the one after it.
-fn check_open(disk: &CrashDisk, ended: u64, what: &str) {
+/// The disk must hold the last completed checkpoint or the next one.
+fn check_open(disk: &CrashDisk, completed: u64, context: &str) {
     let directory = Directory::new(disk.clone(), place());
     let manifest = directory
         .manifest()
-        .unwrap_or_else(|e| panic!("{what}: {e}"));
+        .unwrap_or_else(|e| panic!("{context}: {e}"));
     let Some(manifest) = manifest else {
-        return assert_eq!(ended, 0, "{what}: the manifest is lost");
+        return assert_eq!(completed, 0, "{context}: the manifest is lost");
     };
     let index = manifest.index.0;
     assert!(
-        (ended..=ended + 1).contains(&index),
-        "{what}: manifest of {index}"
+        (completed..=completed + 1).contains(&index),
+        "{context}: manifest of {index}"
     );
     for listed in &manifest.segments {
         let opened = directory.open_segment(listed);
-        let segment = opened.unwrap_or_else(|e| panic!("{what}: {e}"));
-        segment.at(0).unwrap_or_else(|e| panic!("{what}: {e}"));
+        let segment = opened.unwrap_or_else(|e| panic!("{context}: {e}"));
+        segment.at(0).unwrap_or_else(|e| panic!("{context}: {e}"));
     }
     directory.remove_unlisted(&manifest.segments).unwrap();
     let left = disk.list(&place()).unwrap().len();
-    assert_eq!(left, manifest.segments.len() + 1, "{what}: strangers left");
+    assert_eq!(left, manifest.segments.len() + 1, "{context}: unlisted files remain");
 }
 
 #[test]
@@ -194,18 +194,18 @@ fn a_crash_at_every_call_leaves_the_last_checkpoint_or_the_next() {
     assert_eq!(run(&disk), 7);
     check_open(&disk, 7, "without a crash");
     let calls = disk.calls();
-    assert!(calls > 60, "the history is too short to show anything");
+    assert!(calls > 60, "too few disk calls for a meaningful test");
     for at in 1..=calls {
         let disk = CrashDisk::new();
         disk.crash_in(at);
-        let ended = run(&disk);
+        let completed = run(&disk);
         let torn = [1, 2, 3].map(|seed| Fate::Torn {
             seed: at << 8 ^ seed,
         });
-        for fate in [Fate::Lost, Fate::Kept].into_iter().chain(torn) {
-            let survivor = disk.after_crash(fate);
-            if survivor.exists(&place()).unwrap() {
-                check_open(&survivor, ended, &format!("crash at call {at}, {fate:?}"));
+        for mode in [Fate::Lost, Fate::Kept].into_iter().chain(torn) {
+            let recovered = disk.after_crash(mode);
+            if recovered.exists(&place()).unwrap() {
+                check_open(&recovered, completed, &format!("crash at call {at}, {mode:?}"));
             }
         }
     }
@@ -221,16 +221,16 @@ fn another_segment_of_the_same_number_is_refused_by_name() {
     directory.remove_segment(listed.id).unwrap();
     let error = directory.open_segment(&listed).unwrap_err().to_string();
     assert_eq!(error, "/state/000000000000000d.seg: opening failed");
-    let stranger = image(listed.id.0, 77);
-    directory.write_segment(listed.id, 0, &stranger).unwrap();
+    let replacement = image(listed.id.0, 77);
+    directory.write_segment(listed.id, 0, &replacement).unwrap();
     let error = directory.open_segment(&listed).unwrap_err().to_string();
     assert!(
         error.starts_with("/state/000000000000000d.seg: not the segment that the manifest lists")
     );
 }
 
-/// A checkpoint and the state of a leader are written down by two threads. They shared a name once, and one gave its own
-/// name to what the other was writing.
+/// A checkpoint and a received snapshot are written by different threads. With a shared temporary name, one
+/// could install the other's half-written manifest.
 #[test]
 fn a_manifest_that_another_thread_writes_is_left_alone() {
     let disk = CrashDisk::new();
@@ -249,7 +249,7 @@ fn a_manifest_that_another_thread_writes_is_left_alone() {
     directory.replace_manifest(&sample()).unwrap();
     assert!(is_there(NEXT_RECEIVED_MANIFEST_NAME));
     assert_eq!(directory.manifest().unwrap(), Some(sample()));
-    // What a crash left of either goes at the next start.
+    // The next start removes both temporary files.
     begin(NEXT_MANIFEST_NAME);
     directory.remove_unlisted(&[]).unwrap();
     assert!(!is_there(NEXT_MANIFEST_NAME) && !is_there(NEXT_RECEIVED_MANIFEST_NAME));

@@ -1,21 +1,20 @@
-//! Reading ahead of a walk.
+//! Read-ahead for sequential scans.
 
 use super::read::Segment;
 
-/// How far ahead of a walk its bytes are asked for, at least; up to twice as far. Disks that count requests
-/// are asked rarely, and a walk that ends early has read little for nothing.
+/// The read-ahead distance is one to two times this: large enough for IOPS-limited disks, and small enough to
+/// waste little if a scan ends early.
 const AHEAD_BYTES: usize = 256 << 10;
 
-/// Has the changes of a segment read from the disk before a walk over them gets there. Single changes are
-/// read page by page; a walk would wait for each page.
+/// Prefetches a segment ahead of a scan, which would otherwise wait for each page fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ahead {
-    /// Everything before this offset has been asked for.
+    /// The end of the prefetched range.
     until: usize,
 }
 
 impl Ahead {
-    /// The walk is at the change of this number, which must exist.
+    /// Reports that the scan has reached `row`, which must exist.
     pub fn reach(&mut self, segment: &Segment, row: usize) {
         let at = segment.frame_offset(row);
         if at + AHEAD_BYTES <= self.until {

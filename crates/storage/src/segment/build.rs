@@ -1,4 +1,4 @@
-//! Writing the run in memory as a segment.
+//! Encodes an in-memory run as a segment.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::encoded_len_varint;
@@ -7,14 +7,13 @@ use super::keys::{KeyRow, KeysWriter};
 use super::layout::{self, RowsWriter};
 use super::{Entry, SegmentId};
 
-/// Makes the bytes of a segment, to be written as they come: only its tables stay in memory to the end. It copies and
-/// sorts: some ten milliseconds for [`super::HISTORY_SEGMENT_BYTES`], so it belongs to the background.
+/// Encodes a segment incrementally; only the tables stay in memory until the end.
+/// [`super::HISTORY_SEGMENT_BYTES`] take about 10 ms, so use it in the background.
 #[derive(Debug)]
 pub struct Builder {
     id: SegmentId,
-    /// What was not taken yet.
+    /// Output that the caller has not taken yet.
     image: BytesMut,
-    /// Bytes that were taken.
     taken: u64,
     rows: RowsWriter,
     key_bytes: Vec<u8>,
@@ -24,14 +23,14 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// A segment without changes.
+    /// Creates an empty builder.
     #[must_use]
     pub fn new(id: SegmentId) -> Self {
-        let mut image = BytesMut::new();
-        image.put_slice(&layout::header(id));
+        let mut buffer = BytesMut::new();
+        buffer.put_slice(&layout::header(id));
         Builder {
             id,
-            image,
+            image: buffer,
             taken: 0,
             rows: RowsWriter::default(),
             key_bytes: Vec::new(),
@@ -44,8 +43,7 @@ impl Builder {
     ///
     /// # Panics
     ///
-    /// When places do not ascend, the encoded bytes do not begin with the key, or the segment
-    /// reaches 4 GiB, 256 times the size at which a run is sealed.
+    /// If revisions do not ascend, `encoded` does not start with the key, or the segment reaches 4 GiB.
     pub fn push(&mut self, entry: &Entry<'_>) {
         let encoded = entry.encoded;
         self.rows
@@ -65,7 +63,7 @@ impl Builder {
             lease: entry.lease,
             stored_bytes: entry.stored_bytes,
         };
-        // Keys are bytes of frames, which end before 4 GiB.
+        // Keys are part of the frames, which total less than 4 GiB.
         let start = self.key_bytes.len() as u32;
         self.key_bytes.extend_from_slice(key);
         self.keys.push((start, entry.key.len() as u32, row));
@@ -78,17 +76,17 @@ impl Builder {
         self.taken + self.image.len() as u64
     }
 
-    /// The next bytes of the file, as far as they are there.
+    /// Returns the bytes encoded since the last call.
     pub fn take(&mut self) -> Bytes {
         self.taken += self.image.len() as u64;
         self.image.split().freeze()
     }
 
-    /// The bytes of the file that were not taken.
+    /// Returns the rest of the file.
     ///
     /// # Panics
     ///
-    /// When there is no change in it.
+    /// If no change was added.
     #[must_use]
     pub fn finish(mut self) -> Bytes {
         let first = self.rows.first_main().expect("a segment holds a change");
@@ -97,7 +95,7 @@ impl Builder {
             let start = *start as usize;
             &key_bytes[start..start + *length as usize]
         };
-        // The sort is stable, and changes were pushed in the order of their places.
+        // The sort is stable, so each key's changes stay in revision order.
         self.keys.sort_by(|a, b| key(a).cmp(key(b)));
         let mut keys = KeysWriter::new(first);
         for entry in &self.keys {

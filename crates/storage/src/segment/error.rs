@@ -1,41 +1,41 @@
-//! What can be wrong with a segment file.
+//! Segment corruption errors.
 
 use super::SegmentId;
 
-/// Bytes of a segment that cannot be what was written.
+/// Corruption in a segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("segment {}: damaged at offset {offset}: {fault}", segment.file_name())]
 pub struct Damage {
     /// The damaged segment.
     pub segment: SegmentId,
-    /// Where in its file, in bytes.
+    /// File offset.
     pub offset: u64,
     /// What is wrong there.
     pub fault: Fault,
 }
 
-/// What is wrong at one place of a segment file.
+/// The kind of corruption in a segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
-    /// The file ends before its fixed parts do.
-    #[error("the file is cut short at {length} bytes")]
+    /// The file is shorter than header plus trailer.
+    #[error("file is truncated at {length} bytes")]
     Short {
         /// Length of the file, in bytes.
         length: u64,
     },
-    /// The first or last bytes are not those of a segment.
+    /// The magic number at the start or end is wrong.
     #[error("not a segment file")]
     Magic,
-    /// The file is of a newer format than this release reads.
-    #[error("format version {found} is newer than {known}, the newest known")]
+    /// The format is newer than this release supports.
+    #[error("format version {found} is newer than the supported version {known}")]
     Newer {
         /// Version in the file.
         found: u32,
         /// The newest version that this release reads.
         known: u32,
     },
-    /// The file holds another segment than its name says.
-    #[error("the file holds segment {found}")]
+    /// The ID in the header does not match the file name.
+    #[error("header has wrong segment ID {found}")]
     Id {
         /// Segment in the file.
         found: SegmentId,
@@ -48,8 +48,8 @@ pub enum Fault {
         /// Checksum of the bytes.
         actual: u32,
     },
-    /// The parts do not fit into the file.
-    #[error("impossible layout")]
+    /// The trailer's offsets do not match the file.
+    #[error("invalid table offsets in trailer")]
     Layout,
     /// The revision table is not in order.
     #[error("revision table is out of order")]
@@ -62,7 +62,7 @@ pub enum Fault {
     Checksum {
         /// Store revision of the change.
         main: i64,
-        /// Place inside the store revision.
+        /// Sub revision.
         sub: i64,
         /// Checksum in the file.
         expected: u32,
@@ -74,7 +74,7 @@ pub enum Fault {
     Frame {
         /// Store revision of the change.
         main: i64,
-        /// Place inside the store revision.
+        /// Sub revision.
         sub: i64,
     },
 }

@@ -1,8 +1,7 @@
-//! The key table: what an index needs to know of every change, in the order of keys.
+//! The key table: index metadata for every change, in key order.
 //!
-//! Each key is written as the number of bytes it shares with the key before and the rest, because
-//! neighbours share most: a table of a million keys with a common front takes a quarter of the
-//! bytes. The table is only ever read from its front to its end.
+//! Keys are prefix-compressed against their predecessor, which shrinks a typical table to a quarter. The
+//! table is only read sequentially.
 
 use bytes::Bytes;
 use prost::encoding::{decode_varint, encode_varint};
@@ -10,22 +9,22 @@ use prost::encoding::{decode_varint, encode_varint};
 use super::error::{Damage, Fault};
 use super::{Place, SegmentId};
 
-/// What the key table says of one change beside the key.
+/// A row of the key table, without the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyRow {
-    /// Where the change lies in the history.
+    /// The revision of the change.
     pub place: Place,
-    /// Store revision of the first write of this incarnation of the key; 0 for a tombstone.
+    /// The revision at which the key was last created; 0 for a tombstone.
     pub create_revision: i64,
-    /// Writes of this incarnation so far, from 1; 0 for a tombstone.
+    /// Number of puts since the key was last created; 0 for a tombstone.
     pub version: i64,
-    /// The lease the key hangs on; 0 for none.
+    /// The lease that the key is attached to; 0 for none.
     pub lease: i64,
     /// Bytes of the pair as etcd stores it.
     pub stored_bytes: u32,
 }
 
-/// Writes a key table, keys ascending, places ascending under each key.
+/// Rows must be added in order of key, then revision.
 #[derive(Debug)]
 pub(super) struct KeysWriter {
     first_main: i64,
@@ -34,7 +33,7 @@ pub(super) struct KeysWriter {
 }
 
 impl KeysWriter {
-    /// A table for a segment whose first change has this store revision.
+    /// `first_main` is the segment's first store revision.
     pub(super) fn new(first_main: i64) -> Self {
         KeysWriter {
             first_main,
@@ -70,7 +69,7 @@ fn shared_bytes(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
-/// Walks over a key table: keys ascending, places ascending under each key.
+/// Reads a key table in order of key, then revision.
 #[derive(Clone, Debug)]
 pub struct Keys {
     segment: SegmentId,
@@ -94,11 +93,11 @@ impl Keys {
         }
     }
 
-    /// Steps to the next row; `None` behind the last one. [`Keys::key`] is then the key of the row.
+    /// Returns the next row, or `None` at the end. [`Keys::key`] then returns its key.
     ///
     /// # Errors
     ///
-    /// [`Damage`] when the table cannot be read on.
+    /// [`Damage`] if the row is malformed.
     pub fn advance(&mut self) -> Result<Option<KeyRow>, Damage> {
         self.row = None;
         if self.rest.is_empty() {
@@ -118,30 +117,30 @@ impl Keys {
         Ok(self.row)
     }
 
-    /// The key of the row that the last step returned.
+    /// The current row's key.
     #[must_use]
     pub fn key(&self) -> &[u8] {
         &self.key
     }
 
-    /// The row that the last step returned.
+    /// The current row.
     #[must_use]
     pub fn row(&self) -> Option<KeyRow> {
         self.row
     }
 }
 
-/// Reads a row and turns `key` from the key before into its key.
+/// `key` holds the previous key and is updated in place.
 fn decode_row(rest: &mut &[u8], key: &mut Vec<u8>, first_main: i64) -> Option<KeyRow> {
     let shared = usize::try_from(number(rest)?).ok()?;
-    let own = usize::try_from(number(rest)?).ok()?;
+    let suffix_len = usize::try_from(number(rest)?).ok()?;
     if shared > key.len() {
         return None;
     }
-    let (suffix, behind) = rest.split_at_checked(own)?;
+    let (suffix, remainder) = rest.split_at_checked(suffix_len)?;
     key.truncate(shared);
     key.extend_from_slice(suffix);
-    *rest = behind;
+    *rest = remainder;
     let main = first_main.checked_add_unsigned(number(rest)?)?;
     let sub = i64::from(u32::try_from(number(rest)?).ok()?);
     let version = i64::try_from(number(rest)?).ok()?;

@@ -1,4 +1,4 @@
-//! The parts of a segment file and how each is written; see `docs/formats/segment.md`.
+//! Segment file layout; see `docs/formats/segment.md`.
 
 use bytes::{BufMut, BytesMut};
 use prost::encoding::{encode_varint, encoded_len_varint};
@@ -9,9 +9,9 @@ use super::{Place, SegmentId};
 pub(super) const MAGIC: [u8; 8] = *b"KVORUMsg";
 /// Last bytes of every segment file.
 pub(super) const END_MAGIC: [u8; 8] = *b"gsMUROVK";
-/// The format that is written, and the newest that is read.
+/// The version written, and the newest supported.
 pub(super) const VERSION: u32 = 1;
-/// Magic, version, four zero bytes, number of the segment.
+/// Magic, version, four zero bytes, segment ID.
 pub(super) const HEADER_BYTES: usize = 24;
 /// Changes, offset of the revision table, offset of the key table, stored bytes, checksum, magic.
 pub(super) const TRAILER_BYTES: usize = 44;
@@ -19,12 +19,11 @@ pub(super) const TRAILER_BYTES: usize = 44;
 pub(super) const ROW_BYTES: usize = 16;
 /// Checksum before each frame's content.
 pub(super) const CHECKSUM_BYTES: usize = 4;
-/// The sum of freed bytes stands before each so many rows.
+/// One running total of freed bytes is stored per block of this many rows.
 pub(super) const ROWS_PER_SUM: usize = 64;
-/// A sum of freed bytes.
+/// Size of one running total.
 pub(super) const SUM_BYTES: usize = 8;
 
-/// The header of a segment file.
 pub(super) fn header(id: SegmentId) -> [u8; HEADER_BYTES] {
     let mut header = [0; HEADER_BYTES];
     header[..8].copy_from_slice(&MAGIC);
@@ -33,35 +32,35 @@ pub(super) fn header(id: SegmentId) -> [u8; HEADER_BYTES] {
     header
 }
 
-/// Number of sums behind a revision table of so many rows.
+/// One per block, plus the grand total.
 pub(super) fn sums(rows: usize) -> usize {
     rows.div_ceil(ROWS_PER_SUM) + 1
 }
 
-/// Checksum of a frame: of the place and of everything behind the checksum.
-pub(super) fn frame_checksum(place: Place, content: &[u8]) -> u32 {
+/// Covers the revision too, so that a corrupt table row is detected.
+pub(super) fn frame_checksum(revision: Place, content: &[u8]) -> u32 {
     let mut bytes = [0; 12];
-    bytes[..8].copy_from_slice(&place.main.to_le_bytes());
-    bytes[8..].copy_from_slice(&sub(place).to_le_bytes());
+    bytes[..8].copy_from_slice(&revision.main.to_le_bytes());
+    bytes[8..].copy_from_slice(&sub(revision).to_le_bytes());
     crc32c::crc32c_append(crc32c::crc32c(&bytes), content)
 }
 
 /// Appends the frame of a change.
-pub(super) fn put_frame(place: Place, frees_bytes: u64, encoded: &[u8], out: &mut BytesMut) {
+pub(super) fn put_frame(revision: Place, frees_bytes: u64, encoded: &[u8], out: &mut BytesMut) {
     out.reserve(CHECKSUM_BYTES + encoded_len_varint(frees_bytes) + encoded.len());
     let at = out.len();
     out.put_u32_le(0);
     encode_varint(frees_bytes, out);
     out.put_slice(encoded);
-    let checksum = frame_checksum(place, &out[at + CHECKSUM_BYTES..]);
+    let checksum = frame_checksum(revision, &out[at + CHECKSUM_BYTES..]);
     out[at..at + CHECKSUM_BYTES].copy_from_slice(&checksum.to_le_bytes());
 }
 
-fn sub(place: Place) -> u32 {
-    u32::try_from(place.sub).expect("a request makes fewer than 2^32 changes")
+fn sub(revision: Place) -> u32 {
+    u32::try_from(revision.sub).expect("a request makes fewer than 2^32 changes")
 }
 
-/// The revision table and its sums while a file is written.
+/// Builds the revision table and the running totals of freed bytes.
 #[derive(Debug, Default)]
 pub(super) struct RowsWriter {
     rows: Vec<u8>,
@@ -72,26 +71,25 @@ pub(super) struct RowsWriter {
 }
 
 impl RowsWriter {
-    pub(super) fn push(&mut self, place: Place, offset: u64, frees_bytes: u64) {
-        assert!(place.main >= 0, "revisions are not negative");
-        assert!(self.last < Some(place), "places ascend");
+    pub(super) fn push(&mut self, revision: Place, offset: u64, frees_bytes: u64) {
+        assert!(revision.main >= 0, "revisions are not negative");
+        assert!(self.last < Some(revision), "revisions must ascend");
         let offset = u32::try_from(offset).expect("a segment is sealed long before 4 GiB");
         if self.count.is_multiple_of(ROWS_PER_SUM) {
             self.sums.put_u64_le(self.frees_bytes);
         }
-        self.rows.put_i64_le(place.main);
-        self.rows.put_u32_le(sub(place));
+        self.rows.put_i64_le(revision.main);
+        self.rows.put_u32_le(sub(revision));
         self.rows.put_u32_le(offset);
         self.frees_bytes += frees_bytes;
         self.count += 1;
-        self.last = Some(place);
+        self.last = Some(revision);
     }
 
     pub(super) fn count(&self) -> usize {
         self.count
     }
 
-    /// The first place; `None` while there is no row.
     pub(super) fn first_main(&self) -> Option<i64> {
         let bytes = self.rows.first_chunk::<8>()?;
         Some(i64::from_le_bytes(*bytes))
@@ -104,7 +102,7 @@ impl RowsWriter {
     }
 }
 
-/// Everything behind the frames: revision table, sums, key table, trailer.
+/// Everything after the frames: revision table, running totals, key table, trailer.
 pub(super) fn footer(
     id: SegmentId,
     frames_end: u64,

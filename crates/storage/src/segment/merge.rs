@@ -1,8 +1,7 @@
-//! Replacing neighbouring segments by one that holds what is still needed of them.
+//! Merges adjacent segments, keeping only selected changes.
 //!
-//! The new file is made in bounded steps and handed out in pieces: first the frames, copied as they
-//! are, then the tables. What a merge keeps in memory is 16 bytes per change it keeps, one bit per
-//! change it reads, and at the end the new key table.
+//! The new file is produced in bounded steps: first the frames, copied verbatim, then the tables. Memory use
+//! is 16 bytes per kept change, one bit per source change, and the new key table.
 
 use bytes::{Bytes, BytesMut};
 
@@ -11,26 +10,26 @@ use super::keys::KeysWriter;
 use super::layout::{self, HEADER_BYTES, RowsWriter};
 use super::{Damage, KeyRow, MergedKeys, Place, Segment, SegmentId};
 
-/// How many rows of key tables count as one budget step of a [`Merge`], per KiB of budget.
+/// Key table rows to merge per KiB of step budget.
 const KEY_ROWS_PER_KIB: usize = 16;
 
-/// What one step of a merge came to.
+/// The output of one encoding or merge step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MergeStep {
-    /// The next bytes of the new file, maybe none yet.
+    /// The next bytes of the file. May be empty.
     Chunk(Bytes),
-    /// The last bytes of the new file. The merge is over.
+    /// The last bytes of the file.
     Last(Bytes),
-    /// Nothing of the sources is needed: there is no new file, and no chunk came before.
+    /// No change was kept, so there is no new segment. An earlier chunk may have held its header.
     Empty,
 }
 
-/// The making of one segment out of several that lie next to each other in the history.
+/// An incremental merge of adjacent segments.
 #[derive(Debug)]
 pub struct Merge {
     id: SegmentId,
     sources: Vec<Segment>,
-    /// Which changes of each source are kept, by their number.
+    /// For each source, a bitmap of the kept rows.
     kept: Vec<Vec<u64>>,
     source: usize,
     row: usize,
@@ -43,7 +42,7 @@ pub struct Merge {
 }
 
 impl Merge {
-    /// A merge of segments in the order of their places into a new one.
+    /// `sources` must be in revision order.
     ///
     /// # Panics
     ///
@@ -53,7 +52,7 @@ impl Merge {
         let mut pairs = sources.iter().zip(sources.iter().skip(1));
         assert!(
             pairs.all(|(a, b)| a.last() < b.first()),
-            "segments partition the revisions"
+            "source segments must be ordered and must not overlap"
         );
         let kept = sources
             .iter()
@@ -76,29 +75,28 @@ impl Merge {
         }
     }
 
-    /// Number of the new segment.
+    /// The new segment's ID.
     #[must_use]
     pub fn id(&self) -> SegmentId {
         self.id
     }
 
-    /// The segments that the new one takes the place of.
+    /// The segments being merged.
     #[must_use]
     pub fn sources(&self) -> &[Segment] {
         &self.sources
     }
 
-    /// Copies about so many bytes (at least one change) of which `keep` wants the change. It is
-    /// asked once for each change, in order; a change once needless stays needless, so its answers
-    /// may come from different moments.
+    /// Processes about `budget_bytes`, and at least one change. `keep` is called once per change, in order.
+    /// Dead changes stay dead, so it need not use a consistent view.
     ///
     /// # Errors
     ///
-    /// [`Damage`] when a source is damaged: the merge must be given up.
+    /// [`Damage`] if a source is corrupt. The merge must be abandoned.
     ///
     /// # Panics
     ///
-    /// When the merge is over.
+    /// If the merge has already finished.
     pub fn step(
         &mut self,
         budget_bytes: usize,
@@ -128,19 +126,19 @@ impl Merge {
         self.finish()
     }
 
-    /// Looks at the next change; returns the bytes it cost.
+    /// Returns the cost in bytes.
     fn copy_row(&mut self, keep: &mut impl FnMut(Place) -> bool) -> Result<usize, Damage> {
         let source = &self.sources[self.source];
         let row = self.row;
-        let place = source.place(row);
+        let revision = source.place(row);
         let mut cost = layout::ROW_BYTES;
-        if keep(place) {
+        if keep(revision) {
             self.ahead.reach(source, row);
-            // The read checks the frame, which is then copied as it is.
+            // Verify the checksum before copying the raw frame.
             let change = source.at(row)?;
             let frame = source.frame(row)?;
             self.kept[self.source][row / 64] |= 1 << (row % 64);
-            self.rows.push(place, self.offset, change.frees_bytes);
+            self.rows.push(revision, self.offset, change.frees_bytes);
             self.out.extend_from_slice(frame);
             self.offset += frame.len() as u64;
             cost += frame.len();
@@ -154,7 +152,7 @@ impl Merge {
         Ok(cost)
     }
 
-    /// Merges so many rows of the key tables; returns whether that were all.
+    /// Returns whether all rows are done.
     fn merge_keys(&mut self, rows_max: usize) -> Result<bool, Damage> {
         let Some((merged, keys)) = &mut self.keys else {
             return Ok(false);
@@ -172,8 +170,7 @@ impl Merge {
     }
 
     fn finish(&mut self) -> Result<MergeStep, Damage> {
-        // The key tables were checked when the files were opened; the copy must not hide damage
-        // that came since.
+        // Verify the tables again, or the new checksum would hide corruption since they were opened.
         for source in &self.sources {
             source.check_tables()?;
         }

@@ -1,39 +1,38 @@
-//! The key tables of many segments as one.
+//! A k-way merge of key tables.
 
 use std::cmp::Ordering;
 
 use super::{Damage, KeyRow, Keys, Segment};
 
-/// Walks over the key tables of several segments: keys ascending, places ascending under each key.
+/// Reads the key tables of several segments in order of key, then revision.
 ///
-/// A tournament: each inner node of a binary tree remembers the loser of its match, so that a step
-/// costs one comparison per level.
+/// Uses a loser tree, so each step costs one comparison per level.
 #[derive(Debug)]
 pub struct MergedKeys {
     players: Vec<Keys>,
-    /// The losers at the inner nodes 1 and up; the winner of all at 0.
+    /// Each inner node's loser, from index 1. Index 0 is the overall winner.
     losers: Vec<usize>,
     begun: bool,
 }
 
 impl MergedKeys {
-    /// Begins before the first row. Tables of no segment have no row.
+    /// Starts before the first row. `segments` may be empty.
     ///
     /// # Errors
     ///
     /// [`Damage`] when the first row of a table cannot be read.
     pub fn new<'a>(segments: impl IntoIterator<Item = &'a Segment>) -> Result<Self, Damage> {
-        let mut players: Vec<Keys> = segments.into_iter().map(Segment::keys).collect();
-        for player in &mut players {
-            player.advance()?;
+        let mut cursors: Vec<Keys> = segments.into_iter().map(Segment::keys).collect();
+        for cursor in &mut cursors {
+            cursor.advance()?;
         }
-        let count = players.len();
+        let count = cursors.len();
         let mut merged = MergedKeys {
-            players,
+            players: cursors,
             losers: vec![0; count],
             begun: false,
         };
-        // The winner of each match, leaves first: the leaf of player p is node count + p.
+        // Each node's winner. The leaf of cursor i is node `count + i`.
         let mut winners: Vec<usize> = (0..count).map(|node| node.saturating_sub(count)).collect();
         winners.extend(0..count);
         for node in (1..count).rev() {
@@ -48,11 +47,11 @@ impl MergedKeys {
         Ok(merged)
     }
 
-    /// Steps to the next row; `None` behind the last one.
+    /// Returns the next row, or `None` at the end.
     ///
     /// # Errors
     ///
-    /// [`Damage`] when a table cannot be read on.
+    /// [`Damage`] if a row is malformed.
     pub fn advance(&mut self) -> Result<Option<KeyRow>, Damage> {
         let Some(&winner) = self.losers.first() else {
             return Ok(None);
@@ -65,7 +64,7 @@ impl MergedKeys {
         Ok(self.players[self.losers[0]].row())
     }
 
-    /// The key of the row that the last step returned.
+    /// The current row's key.
     #[must_use]
     pub fn key(&self) -> &[u8] {
         self.losers
@@ -73,16 +72,16 @@ impl MergedKeys {
             .map_or(&[], |winner| self.players[*winner].key())
     }
 
-    /// Number of the segment, in the order they were given, whose row the last step returned.
+    /// The index of the segment that the current row came from.
     #[must_use]
     pub fn source(&self) -> usize {
         self.losers.first().copied().unwrap_or(0)
     }
 
-    /// Plays the matches from a leaf up to the root again.
-    fn replay(&mut self, player: usize) {
-        let mut winner = player;
-        let mut node = (self.players.len() + player) / 2;
+    /// Repeats the comparisons from a cursor's leaf up to the root.
+    fn replay(&mut self, cursor: usize) {
+        let mut winner = cursor;
+        let mut node = (self.players.len() + cursor) / 2;
         while node > 0 {
             let (better, worse) = self.play(winner, self.losers[node]);
             winner = better;
@@ -92,7 +91,7 @@ impl MergedKeys {
         self.losers[0] = winner;
     }
 
-    /// Winner and loser. A table that has ended loses against all.
+    /// Returns the smaller cursor first. An exhausted cursor sorts last.
     fn play(&self, a: usize, b: usize) -> (usize, usize) {
         let (left, right) = (&self.players[a], &self.players[b]);
         let order = match (left.row(), right.row()) {

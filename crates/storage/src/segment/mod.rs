@@ -1,28 +1,25 @@
-//! Value segments: immutable files that hold one run of the history, in the order of revisions.
+//! Segments: immutable files that each hold a run of the history, in revision order.
 //!
-//! # Theory
+//! # Design
 //!
-//! The newest changes live in memory. When enough of them are there the run is *sealed*: written
-//! as one segment file, synced, mapped, and the memory let go. A segment is never changed; it is
-//! replaced, together with its neighbours, by one that holds what is still needed of them
-//! ([`Merge`]). Segments partition the axis of revisions, so a change is found by its [`Place`]
-//! alone: first the segment, then the row in its revision table, by interpolation. Nothing outside
-//! keeps a position in a file.
+//! The newest changes are in memory. A full run is *sealed*: written as a segment, synced and mapped, after
+//! which its memory is freed. Segments are never modified, only replaced by a [`Merge`]. They cover disjoint
+//! revision ranges, so a change is found by its [`Place`] alone, using interpolation search in the revision
+//! table. No file offsets are stored elsewhere.
 //!
-//! A file is header, frames, revision table, sums, key table and trailer; the bytes are described
-//! in `docs/formats/segment.md`. The key table holds what an index needs of every change, in the
-//! order of keys, so that an index is rebuilt by merging key tables ([`MergedKeys`]) and no value
-//! is read for it.
+//! A file consists of header, frames, revision table, running totals, key table and trailer; see
+//! `docs/formats/segment.md`. The index is rebuilt by merging key tables ([`MergedKeys`]), without reading
+//! values.
 //!
 //! Worked example:
 //!
 //! ```
-//! use kvorum_storage::segment::{Builder, Entry, Place, Segment, SegmentId};
+//! use kvorum_storage::segment::{ChangeRevision, Segment, SegmentBuilder, SegmentEntry, SegmentId};
 //!
-//! let mut builder = Builder::new(SegmentId(7));
-//! let place = Place { main: 2, sub: 0 };
-//! builder.push(&Entry {
-//!     place,
+//! let mut builder = SegmentBuilder::new(SegmentId(7));
+//! let revision = ChangeRevision { main: 2, sub: 0 };
+//! builder.push(&SegmentEntry {
+//!     revision,
 //!     key: b"a",
 //!     create_revision: 2,
 //!     version: 1,
@@ -32,16 +29,15 @@
 //!     encoded: b"\x0a\x01a\x10\x02\x18\x02\x20\x01\x2a\x01b",
 //! });
 //! let segment = Segment::open(SegmentId(7), builder.finish()).expect("just built");
-//! let change = segment.find(place).expect("undamaged").expect("it is there");
+//! let change = segment.find(revision).expect("undamaged").expect("revision exists");
 //! assert!(change.encoded.ends_with(b"b"));
 //! ```
 //!
 //! # Invariants
 //!
-//! - A segment holds at least one change; places ascend strictly.
-//! - Every byte of a file is under a checksum. Header, tables and trailer are checked when a file is
-//!   opened; a change is checked, together with its place, at every read. Damage is an error with
-//!   its offset, never an answer.
+//! - A segment has at least one change, and revisions ascend strictly.
+//! - Every byte is checksummed. Header, tables and trailer are verified on open, and each change with its
+//!   revision on every read. Corrupt data is reported with its offset and never returned.
 
 mod ahead;
 mod build;
@@ -69,27 +65,25 @@ pub use merged_keys::MergedKeys;
 pub use read::Segment;
 pub use scrub::Scrub;
 
-/// Bytes of changes at which the run in memory is sealed. A single change may go beyond.
+/// Size at which the in-memory run is sealed. The last change may exceed it.
 pub const HISTORY_SEGMENT_BYTES: u64 = 8 << 20;
 
-/// Bytes of a file beyond which merging adds no further segment to it. It bounds the disk space
-/// that a merge needs before the old files can go.
+/// Size limit for a merged segment. Bounds the extra disk space that a merge needs.
 pub const MERGED_BYTES_MAX: u64 = 256 << 20;
 
-/// The end of the name of a segment file.
+/// File name suffix of segments.
 pub const FILE_SUFFIX: &str = ".seg";
 
-/// Where a change lies in the history.
+/// The main and sub revision of a change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Place {
     /// Store revision; not negative.
     pub main: i64,
-    /// Place among the changes of one request, from 0; below 2^32.
+    /// Index of the change within its request; below 2^32.
     pub sub: i64,
 }
 
-/// The number of a segment. Numbers are never used twice in one data directory; they say nothing
-/// about the order of the history.
+/// Identifies a segment. IDs are never reused within a data directory, and do not reflect revision order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SegmentId(pub u64);
 
@@ -100,7 +94,7 @@ impl SegmentId {
         format!("{:016x}{FILE_SUFFIX}", self.0)
     }
 
-    /// The number of the segment file of that name; `None` when it is no such name.
+    /// Parses a segment's file name.
     #[must_use]
     pub fn of_file_name(name: &str) -> Option<Self> {
         let digits = name.strip_suffix(FILE_SUFFIX)?;
@@ -118,30 +112,30 @@ impl fmt::Display for SegmentId {
 /// A change to be stored.
 #[derive(Clone, Copy, Debug)]
 pub struct Entry<'a> {
-    /// Where it lies in the history; above that of the entry before.
+    /// Must be greater than the previous entry's.
     pub place: Place,
-    /// The key; the same that `encoded` begins with.
+    /// Must equal the key in `encoded`.
     pub key: &'a [u8],
-    /// Store revision of the first write of this incarnation of the key; 0 for a tombstone.
+    /// The revision at which the key was last created; 0 for a tombstone.
     pub create_revision: i64,
-    /// Writes of this incarnation so far, from 1; 0 for a tombstone.
+    /// Number of puts since the key was last created; 0 for a tombstone.
     pub version: i64,
-    /// The lease the key hangs on; 0 for none.
+    /// The lease that the key is attached to; 0 for none.
     pub lease: i64,
     /// Bytes of the pair as etcd stores it: those of `encoded`, or fewer for a tombstone.
     pub stored_bytes: u32,
-    /// Logical bytes that die when a compaction passes this place.
+    /// Logical bytes freed by compacting past this change.
     pub frees_bytes: u64,
     /// The `mvccpb.KeyValue` bytes; field 1, the key, comes first.
     pub encoded: &'a [u8],
 }
 
-/// A change as it is read back.
+/// A change read from a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stored {
-    /// Where it lies in the history.
+    /// The revision of the change.
     pub place: Place,
-    /// Logical bytes that die when a compaction passes this place.
+    /// Logical bytes freed by compacting past this change.
     pub frees_bytes: u64,
     /// The `mvccpb.KeyValue` bytes: a slice of the file.
     pub encoded: Bytes,

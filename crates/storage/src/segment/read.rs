@@ -14,8 +14,8 @@ use super::layout::{
 use super::{Place, SegmentId, Stored};
 use crate::vfs::Mapped;
 
-/// Bytes of a change from which on its pages are asked for together. Four pages: fewer cost less one by one,
-/// when they are in memory, than the question.
+/// Larger changes are prefetched. Up to four cached pages, the page faults are cheaper than the `madvise`
+/// call.
 const LARGE_BYTES: usize = 16 << 10;
 
 /// An open segment: the bytes of its file, normally mapped. A clone shares them.
@@ -38,12 +38,12 @@ impl Segment {
     ///
     /// # Errors
     ///
-    /// [`Damage`] when the bytes cannot be those of this segment.
+    /// [`Damage`] if the file is corrupt or has a different ID.
     pub fn open(id: SegmentId, file: Bytes) -> Result<Self, Damage> {
         Segment::open_mapped(id, file.into())
     }
 
-    /// The same for a file that is read from the disk on demand.
+    /// Like [`Segment::open`], for a memory-mapped file.
     ///
     /// # Errors
     ///
@@ -103,7 +103,7 @@ impl Segment {
         Ok(segment)
     }
 
-    /// The segment's number.
+    /// The segment's ID.
     #[must_use]
     pub fn id(&self) -> SegmentId {
         self.id
@@ -115,13 +115,13 @@ impl Segment {
         self.rows
     }
 
-    /// The first place.
+    /// The revision of the first change.
     #[must_use]
     pub fn first(&self) -> Place {
         self.first
     }
 
-    /// The last place.
+    /// The revision of the last change.
     #[must_use]
     pub fn last(&self) -> Place {
         self.last
@@ -139,17 +139,17 @@ impl Segment {
         self.stored_bytes
     }
 
-    /// Checksum of the tables, which tells this file from any other.
+    /// Checksum of the header and tables, which identifies the file.
     #[must_use]
     pub fn checksum(&self) -> u32 {
         self.checksum
     }
 
-    /// The place of a change by its number, from 0.
+    /// The revision of the change in `row`.
     ///
     /// # Panics
     ///
-    /// When there are not so many changes.
+    /// If `row` is out of bounds.
     #[must_use]
     pub fn place(&self, row: usize) -> Place {
         let at = self.row_at(row);
@@ -159,29 +159,29 @@ impl Segment {
         }
     }
 
-    /// Number of the first change at or above a place; [`Segment::changes`] when there is none.
+    /// The first row at or above `revision`, or [`Segment::changes`] if there is none.
     #[must_use]
-    pub fn lower_bound(&self, place: Place) -> usize {
-        if place <= self.first {
+    pub fn lower_bound(&self, revision: Place) -> usize {
+        if revision <= self.first {
             return 0;
         }
-        if place > self.last {
+        if revision > self.last {
             return self.rows;
         }
-        // Revisions without gaps are where interpolation says; else the search widens from there.
+        // Interpolation is exact for dense revisions. Otherwise gallop from the guess.
         let span = (self.last.main - self.first.main).max(1) as u128;
-        let into = (place.main - self.first.main) as u128;
+        let into = (revision.main - self.first.main) as u128;
         let guess = (into * (self.rows - 1) as u128 / span) as usize;
         let (mut low, mut high, mut step) = (guess + 1, self.rows - 1, 1);
-        if self.place(guess) < place {
-            while low + step < high && self.place(low + step) < place {
+        if self.place(guess) < revision {
+            while low + step < high && self.place(low + step) < revision {
                 low += step + 1;
                 step *= 2;
             }
             high = high.min(low + step);
         } else {
             high = guess;
-            while high > step && self.place(high - step) >= place {
+            while high > step && self.place(high - step) >= revision {
                 high -= step;
                 step *= 2;
             }
@@ -189,7 +189,7 @@ impl Segment {
         }
         while low < high {
             let middle = low.midpoint(high);
-            if self.place(middle) < place {
+            if self.place(middle) < revision {
                 low = middle + 1;
             } else {
                 high = middle;
@@ -198,17 +198,17 @@ impl Segment {
         low
     }
 
-    /// The change at a place.
+    /// Reads the change at exactly `revision`.
     ///
     /// # Errors
     ///
-    /// [`Damage`] when it is there and does not match its checksum.
-    pub fn find(&self, place: Place) -> Result<Option<Stored>, Damage> {
-        let row = self.lower_bound(place);
-        if row == self.rows || self.place(row) != place {
+    /// [`Damage`] on a checksum mismatch.
+    pub fn find(&self, revision: Place) -> Result<Option<Stored>, Damage> {
+        let row = self.lower_bound(revision);
+        if row == self.rows || self.place(row) != revision {
             return Ok(None);
         }
-        // The pages of a large value come one by one otherwise.
+        // Avoid one disk read per page of a large value.
         let bytes = self.frame(row)?.len();
         if bytes > LARGE_BYTES {
             let start = self.frame_offset(row);
@@ -217,45 +217,45 @@ impl Segment {
         self.at(row).map(Some)
     }
 
-    /// A change by its number, from 0.
+    /// Reads and verifies the change in `row`.
     ///
     /// # Errors
     ///
-    /// [`Damage`] when it does not match its checksum.
+    /// [`Damage`] on a checksum mismatch.
     ///
     /// # Panics
     ///
-    /// When there are not so many changes.
+    /// If `row` is out of bounds.
     pub fn at(&self, row: usize) -> Result<Stored, Damage> {
-        let (place, frees_bytes, encoded) = self.checked_parts(row)?;
+        let (revision, frees_bytes, encoded) = self.checked_parts(row)?;
         Ok(Stored {
-            place,
+            place: revision,
             frees_bytes,
             encoded: self.bytes().slice_ref(encoded),
         })
     }
 
-    /// The same without a share of the file, for who looks at it only now.
+    /// Like [`Segment::at`], but borrows the bytes, which saves a reference count.
     ///
     /// # Errors
     ///
-    /// [`Damage`] when it does not match its checksum.
+    /// [`Damage`] on a checksum mismatch.
     ///
     /// # Panics
     ///
-    /// When there are not so many changes.
+    /// If `row` is out of bounds.
     pub fn checked(&self, row: usize) -> Result<(Place, &[u8]), Damage> {
-        let (place, _, encoded) = self.checked_parts(row)?;
-        Ok((place, encoded))
+        let (revision, _, encoded) = self.checked_parts(row)?;
+        Ok((revision, encoded))
     }
 
     fn checked_parts(&self, row: usize) -> Result<(Place, u64, &[u8]), Damage> {
-        let place = self.place(row);
-        let Place { main, sub } = place;
+        let revision = self.place(row);
+        let Place { main, sub } = revision;
         let frame = self.frame(row)?;
         let (checksum, content) = frame.split_at(CHECKSUM_BYTES);
         let expected = u32_at(checksum, 0);
-        let actual = frame_checksum(place, content);
+        let actual = frame_checksum(revision, content);
         if actual != expected {
             return Err(self.damage(
                 self.frame_offset(row),
@@ -270,37 +270,36 @@ impl Segment {
         let mut rest = content;
         let frees_bytes = decode_varint(&mut rest)
             .map_err(|_| self.damage(self.frame_offset(row), Fault::Frame { main, sub }))?;
-        Ok((place, frees_bytes, rest))
+        Ok((revision, frees_bytes, rest))
     }
 
-    /// A change by its number, from 0, without comparing it with its checksum: only for what is found out to be wrong
-    /// later if it is.
+    /// Skips the checksum. Only for callers that verify the same data later.
     ///
     /// # Errors
     ///
-    /// [`Damage`] when it cannot be read.
+    /// [`Damage`] if the frame is malformed.
     ///
     /// # Panics
     ///
-    /// When there are not so many changes.
+    /// If `row` is out of bounds.
     pub fn unchecked(&self, row: usize) -> Result<(Place, &[u8]), Damage> {
-        let place = self.place(row);
+        let revision = self.place(row);
         let mut rest = self.frame(row)?.split_at(CHECKSUM_BYTES).1;
         let frees_bytes = decode_varint(&mut rest);
         frees_bytes.map_err(|_| {
-            let Place { main, sub } = place;
+            let Place { main, sub } = revision;
             self.damage(self.frame_offset(row), Fault::Frame { main, sub })
         })?;
-        Ok((place, rest))
+        Ok((revision, rest))
     }
 
-    /// The changes from a place on, ascending.
+    /// Iterates over the changes at or after `revision`.
     ///
-    /// A damaged row of the table could mislead the search, and changes would be missing. It would end
-    /// beside that row, whose checksum then does not match; so the change before the first is checked.
-    pub fn from(&self, place: Place) -> impl Iterator<Item = Result<Stored, Damage>> + '_ {
-        let first = self.lower_bound(place);
-        let before = first.checked_sub(1).filter(|_| place <= self.last);
+    /// A corrupt table row could mislead the search into skipping changes. The search would then end next to
+    /// that row, so the preceding change is verified too.
+    pub fn from(&self, revision: Place) -> impl Iterator<Item = Result<Stored, Damage>> + '_ {
+        let first = self.lower_bound(revision);
+        let before = first.checked_sub(1).filter(|_| revision <= self.last);
         let misled = before.and_then(|row| self.at(row).err());
         let rows = if misled.is_some() { self.rows } else { first }..self.rows;
         misled
@@ -309,13 +308,13 @@ impl Segment {
             .chain(rows.map(|row| self.at(row)))
     }
 
-    /// Logical bytes that die when a compaction passes these store revisions.
+    /// Logical bytes freed by compacting past these revisions.
     ///
     /// # Errors
     ///
-    /// [`Damage`] when a change that had to be read does not match its checksum.
-    pub fn frees_bytes(&self, mains: RangeInclusive<i64>) -> Result<u64, Damage> {
-        let (first, last) = mains.into_inner();
+    /// [`Damage`] on a checksum mismatch.
+    pub fn frees_bytes(&self, revisions: RangeInclusive<i64>) -> Result<u64, Damage> {
+        let (first, last) = revisions.into_inner();
         let start = self.lower_bound(Place {
             main: first,
             sub: 0,
@@ -332,36 +331,36 @@ impl Segment {
             .saturating_sub(self.frees_before(start)?))
     }
 
-    /// Up to where the changes from one on have a sum together, and whether they free anything. Tells it from the
-    /// tables alone.
+    /// Returns the end of the block that contains `row`, and whether any change in it frees bytes. Reads only
+    /// the tables.
     ///
     /// # Panics
     ///
-    /// When there are not so many changes.
+    /// If `row` is out of bounds.
     #[must_use]
     pub fn frees_until(&self, row: usize) -> (usize, bool) {
-        assert!(row < self.rows, "a row is asked for by its number");
+        assert!(row < self.rows, "row out of bounds");
         let sum = row / ROWS_PER_SUM;
         let until = self.rows.min((sum + 1) * ROWS_PER_SUM);
         (until, self.sum(sum) != self.sum(sum + 1))
     }
 
-    /// Length of a change that frees nothing, in bytes, from the tables alone; a wrong one for any other change.
+    /// A change's encoded length, from the tables alone. Correct only if its `frees_bytes` is 0.
     ///
     /// # Errors
     ///
-    /// [`Damage`] when the tables cannot be right.
+    /// [`Damage`] if the tables are inconsistent.
     ///
     /// # Panics
     ///
-    /// When there are not so many changes.
+    /// If `row` is out of bounds.
     pub fn bytes_if_freeing_nothing(&self, row: usize) -> Result<usize, Damage> {
         let before = CHECKSUM_BYTES + encoded_len_varint(0);
         let bytes = self.frame(row)?.len().checked_sub(before);
         bytes.ok_or_else(|| self.damage(self.row_at(row), Fault::RowOrder))
     }
 
-    /// Walks over the key table.
+    /// Returns a cursor over the key table.
     #[must_use]
     pub fn keys(&self) -> Keys {
         let end = self.bytes().len() - TRAILER_BYTES;
@@ -369,12 +368,11 @@ impl Segment {
         Keys::new(self.id, self.first.main, end as u64, table)
     }
 
-    /// Reads the tables again and compares them with their checksum. Every read of a change checks
-    /// the change; this checks the rest.
+    /// Verifies the checksum of the header, tables and trailer.
     ///
     /// # Errors
     ///
-    /// [`Damage`] when they do not match.
+    /// [`Damage`] on a checksum mismatch.
     pub fn check_tables(&self) -> Result<(), Damage> {
         self.will_need(self.tables());
         let end = self.bytes().len() - TRAILER_BYTES + 32;
@@ -392,17 +390,15 @@ impl Segment {
         self.file.bytes()
     }
 
-    /// The tables, for [`Segment::will_need`].
     pub(super) fn tables(&self) -> Range<usize> {
         self.rows_offset..self.bytes().len()
     }
 
-    /// Has these bytes read from the disk before they are walked over.
     pub(super) fn will_need(&self, bytes: Range<usize>) {
         self.file.will_need(bytes);
     }
 
-    /// Has the bytes of these changes read from the disk, and as much of the rows from one on.
+    /// Prefetches `frames`, and as many bytes of the revision table from `row` on.
     pub(super) fn will_need_changes(&self, row: usize, frames: Range<usize>) {
         let rows = self.row_at(row);
         let rows = rows..self.keys_offset.min(rows + frames.len());
@@ -415,7 +411,7 @@ impl Segment {
         self.rows_offset
     }
 
-    /// The frame of a change, checksum and content, unchecked.
+    /// Checksum and content, unverified.
     pub(super) fn frame(&self, row: usize) -> Result<&[u8], Damage> {
         let start = self.frame_offset(row);
         let end = if row + 1 == self.rows {
@@ -423,7 +419,7 @@ impl Segment {
         } else {
             self.frame_offset(row + 1)
         };
-        // Checked when the file was opened; a mapped file can be damaged since.
+        // The offsets were checked on open, but a mapped file can be corrupted later.
         match self.bytes().get(start..end) {
             Some(frame) if frame.len() >= CHECKSUM_BYTES => Ok(frame),
             _ => Err(self.damage(self.row_at(row), Fault::RowOrder)),
@@ -439,11 +435,11 @@ impl Segment {
         let mut last = None;
         let mut end = HEADER_BYTES;
         for row in 0..self.rows {
-            let (place, offset) = (self.place(row), self.frame_offset(row));
-            if last >= Some(place) || place.main < 0 || offset < end {
+            let (revision, offset) = (self.place(row), self.frame_offset(row));
+            if last >= Some(revision) || revision.main < 0 || offset < end {
                 return Err(self.damage(self.row_at(row), Fault::RowOrder));
             }
-            last = Some(place);
+            last = Some(revision);
             end = offset + CHECKSUM_BYTES;
         }
         if self.frame_offset(0) != HEADER_BYTES || end > self.rows_offset {
@@ -452,7 +448,6 @@ impl Segment {
         Ok(())
     }
 
-    /// Freed bytes of the changes before this one.
     fn frees_before(&self, row: usize) -> Result<u64, Damage> {
         let mut sum = self.sum(row / ROWS_PER_SUM);
         for before in row / ROWS_PER_SUM * ROWS_PER_SUM..row {
@@ -461,14 +456,14 @@ impl Segment {
         Ok(sum)
     }
 
-    /// The sum of freed bytes of this number. The last one is of all changes.
-    fn sum(&self, number: usize) -> u64 {
+    /// The entry after the last block is the grand total.
+    fn sum(&self, block: usize) -> u64 {
         let sums_offset = self.rows_offset + self.rows * ROW_BYTES;
-        u64_at(self.bytes(), sums_offset + number * SUM_BYTES)
+        u64_at(self.bytes(), sums_offset + block * SUM_BYTES)
     }
 
     fn row_at(&self, row: usize) -> usize {
-        assert!(row < self.rows, "a row is asked for by its number");
+        assert!(row < self.rows, "row out of bounds");
         self.rows_offset + row * ROW_BYTES
     }
 

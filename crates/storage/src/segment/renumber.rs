@@ -1,7 +1,7 @@
-//! The file of a segment under another number.
+//! Changes the ID of a segment file.
 //!
-//! The number stands in the header, and the checksum of the tables covers the header: nothing else of a file depends on
-//! it. So the file can be given to somebody who numbers segments differently without being made anew.
+//! Only the header and the table checksum depend on the ID, so a segment can be sent to a member with
+//! different IDs without re-encoding it.
 
 use bytes::Bytes;
 
@@ -9,12 +9,11 @@ use super::SegmentId;
 use super::layout::{END_MAGIC, HEADER_BYTES, TRAILER_BYTES, header};
 use super::read::Segment;
 
-/// Where in the trailer the checksum stands.
+/// Offset of the checksum within the trailer.
 const CHECKSUM_AT: usize = 32;
 
 impl Segment {
-    /// What the file would be under this number: in pieces, one behind the other. Most of it is the file itself and
-    /// is not copied. Reads the tables.
+    /// Returns the file under a new ID in three parts: new header, shared body and new end. Reads the tables.
     #[must_use]
     pub fn renumbered(&self, id: SegmentId) -> [Bytes; 3] {
         let file = self.bytes();
@@ -56,7 +55,7 @@ mod tests {
     #[test]
     fn a_renumbered_file_is_the_one_that_would_have_been_made() {
         let (old, new) = (SegmentId(3), SegmentId(1 << 40));
-        let segment = Segment::open(old, file(old)).expect("whole");
+        let segment = Segment::open(old, file(old)).expect("segment is valid");
         assert_eq!(segment.renumbered(new).concat(), file(new));
         assert_eq!(segment.renumbered(old).concat(), file(old));
     }

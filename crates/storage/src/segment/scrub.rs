@@ -1,15 +1,14 @@
-//! Reading a whole segment again, to find damage that no read has met.
+//! Verifies a whole segment, to find corruption in data that is never read.
 //!
-//! Opening a segment checks everything but the changes, and each read of a change checks that one. A
-//! scrub checks both once more, a bounded piece at a time: the header and the tables against the
-//! checksum that was right when the file was opened, then each change against its own.
+//! In bounded steps, it checks the header and tables against the checksum from when the file was opened, and
+//! then each change against its own.
 
 use super::ahead::Ahead;
 use super::error::{Damage, Fault};
 use super::layout::{END_MAGIC, HEADER_BYTES, TRAILER_BYTES};
 use super::read::Segment;
 
-/// A walk over one segment.
+/// Verifies one segment incrementally.
 #[derive(Debug)]
 pub struct Scrub {
     segment: Segment,
@@ -18,14 +17,13 @@ pub struct Scrub {
 
 #[derive(Debug)]
 enum Next {
-    /// The tables from this offset on; `checksum` is that of what comes before.
+    /// `checksum` covers the header and the tables before `offset`.
     Tables { offset: usize, checksum: u32 },
-    /// The change of this number.
     Row { row: usize, ahead: Ahead },
 }
 
 impl Scrub {
-    /// At the beginning of a segment.
+    /// Starts at the beginning of the segment.
     #[must_use]
     pub fn new(segment: Segment) -> Self {
         let next = Next::Tables {
@@ -35,18 +33,18 @@ impl Scrub {
         Scrub { segment, next }
     }
 
-    /// The segment that is looked at.
+    /// The segment being verified.
     #[must_use]
     pub fn segment(&self) -> &Segment {
         &self.segment
     }
 
-    /// Checks about so many bytes more, at least something. Returns how many, and whether that was
-    /// all.
+    /// Verifies about `budget_bytes`, and always makes progress. Returns the bytes verified and whether the
+    /// segment is done.
     ///
     /// # Errors
     ///
-    /// The first [`Damage`] that is met.
+    /// The first [`Damage`] found.
     pub fn step(&mut self, budget_bytes: usize) -> Result<(usize, bool), Damage> {
         match self.next {
             Next::Tables { offset, checksum } => self.tables(offset, checksum, budget_bytes.max(1)),
@@ -80,8 +78,8 @@ impl Scrub {
         Ok((until - offset, false))
     }
 
-    /// Compares the checksum of the tables with the one that the file was opened with, and the bytes
-    /// behind them with what they have to be.
+    /// Checks the computed and the stored checksum against the one from when the file was opened, then the
+    /// end magic.
     fn check_end(&self, actual: u32) -> Result<(), Damage> {
         let (file, expected) = (self.segment.bytes(), self.segment.checksum());
         let stored = file.len() - TRAILER_BYTES + 32;

@@ -1,4 +1,4 @@
-//! Segments against a plain list of changes, and damage in every byte.
+//! Round-trip, merge and corruption tests for segments.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,6 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// A change as a test writes it.
 #[derive(Clone, Debug, PartialEq)]
 struct Change {
     place: Place,
@@ -18,21 +17,21 @@ struct Change {
 }
 
 impl Change {
-    fn new(place: Place, key: &[u8], version: i64, value: &[u8], frees_bytes: u64) -> Self {
+    fn new(revision: Place, key: &[u8], version: i64, value: &[u8], frees_bytes: u64) -> Self {
         let mut encoded = Vec::new();
         if !key.is_empty() {
             prost::encoding::bytes::encode(1, &key.to_vec(), &mut encoded);
         }
         encoded.extend_from_slice(value);
         let row = KeyRow {
-            place,
-            create_revision: if version == 0 { 0 } else { place.main },
+            place: revision,
+            create_revision: if version == 0 { 0 } else { revision.main },
             version,
             lease: if version == 0 { 0 } else { -version },
             stored_bytes: encoded.len() as u32,
         };
         Change {
-            place,
+            place: revision,
             key: key.to_vec(),
             row,
             frees_bytes,
@@ -66,7 +65,7 @@ fn open(id: u64, changes: &[Change]) -> Segment {
     Segment::open(SegmentId(id), build(id, changes)).unwrap()
 }
 
-/// The same bytes, taken after every so many changes.
+/// Takes a chunk after each `every` changes.
 fn build_in_pieces(id: u64, changes: &[Change], every: usize) -> Vec<u8> {
     let mut builder = Builder::new(SegmentId(id));
     let mut bytes = Vec::new();
@@ -88,7 +87,6 @@ fn stored(change: &Change) -> Stored {
     }
 }
 
-/// Everything a segment says is what the list of changes says.
 fn check(segment: &Segment, changes: &[Change]) {
     assert_eq!(segment.changes(), changes.len());
     assert_eq!(segment.first(), changes[0].place);
@@ -97,16 +95,16 @@ fn check(segment: &Segment, changes: &[Change]) {
     assert_eq!(all, changes.iter().map(stored).collect::<Vec<_>>());
     for change in changes {
         let Place { main, sub } = change.place;
-        for place in [(main, sub), (main, sub + 1), (main - 1, sub), (main + 1, 0)] {
-            let (main, sub) = place;
-            let place = Place { main, sub };
+        for revision in [(main, sub), (main, sub + 1), (main - 1, sub), (main + 1, 0)] {
+            let (main, sub) = revision;
+            let revision = Place { main, sub };
             let expected = changes
                 .iter()
-                .find(|change| change.place == place)
+                .find(|change| change.place == revision)
                 .map(stored);
-            assert_eq!(segment.find(place).unwrap(), expected, "at {main}.{sub}");
-            let bound = changes.partition_point(|change| change.place < place);
-            assert_eq!(segment.lower_bound(place), bound, "bound of {main}.{sub}");
+            assert_eq!(segment.find(revision).unwrap(), expected, "at {main}.{sub}");
+            let bound = changes.partition_point(|change| change.place < revision);
+            assert_eq!(segment.lower_bound(revision), bound, "bound of {main}.{sub}");
         }
     }
     let (first, last) = (segment.first().main, segment.last().main);
@@ -150,20 +148,20 @@ fn changes() -> impl Strategy<Value = Vec<Change>> {
         prop_oneof![0..1000_u64, Just(u64::from(u32::MAX) + 7)],
     );
     proptest::collection::vec(change, 1..300).prop_map(|steps| {
-        let mut place = Place { main: 1, sub: 0 };
+        let mut revision = Place { main: 1, sub: 0 };
         let mut changes = Vec::new();
         for (gap, key, version, value, frees_bytes) in steps {
-            place = match gap {
+            revision = match gap {
                 0 => Place {
-                    sub: place.sub + 1,
-                    ..place
+                    sub: revision.sub + 1,
+                    ..revision
                 },
                 _ => Place {
-                    main: place.main + gap,
+                    main: revision.main + gap,
                     sub: 0,
                 },
             };
-            changes.push(Change::new(place, &key, version, &value, frees_bytes));
+            changes.push(Change::new(revision, &key, version, &value, frees_bytes));
         }
         changes
     })
@@ -204,7 +202,7 @@ proptest! {
         let runs = cuts.windows(2).enumerate();
         let sources: Vec<Segment> =
             runs.map(|(id, run)| open(id as u64, &changes[run[0]..run[1]])).collect();
-        let keeps = |place: Place| kept >> ((place.main + place.sub) % 64) & 1 == 1;
+        let keeps = |at: Place| kept >> ((at.main + at.sub) % 64) & 1 == 1;
         let mut merge = Merge::new(SegmentId(77), sources);
         let mut file = Vec::new();
         let merged = loop {
@@ -222,7 +220,7 @@ proptest! {
         match merged {
             Some(merged) => {
                 check(&merged, &left);
-                // A file does not depend on how it was made.
+                // Merging and building must produce identical bytes.
                 prop_assert_eq!(&file[..], &build(77, &left)[..]);
             }
             None => prop_assert!(left.is_empty()),
@@ -241,7 +239,7 @@ proptest! {
             file[at] = *byte;
         }
         if sealed {
-            // With a right checksum the damage gets past the first door.
+            // Fix the checksum, so that the later checks see the corruption.
             seal(&mut file);
         }
         if let Ok(segment) = Segment::open(SegmentId(3), file.into()) {
@@ -256,7 +254,6 @@ proptest! {
     }
 }
 
-/// Writes the checksum that the tables of a file ask for.
 fn seal(file: &mut [u8]) {
     let end = file.len() - 12;
     let mut offset = [0; 8];
@@ -266,19 +263,19 @@ fn seal(file: &mut [u8]) {
     file[end..end + 4].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// Whether damage shows when a file is opened or its changes are read, before any is served wrong.
+/// Panics if a read returns wrong data instead of an error.
 fn is_noticed(file: Vec<u8>, changes: &[Change]) -> bool {
     let Ok(segment) = Segment::open(SegmentId(3), file.into()) else {
         return true;
     };
-    let mut noticed = false;
+    let mut detected = false;
     for change in changes {
         match segment.find(change.place) {
             Ok(found) => assert_eq!(found, Some(stored(change)), "damage is never served"),
-            Err(_) => noticed = true,
+            Err(_) => detected = true,
         }
     }
-    noticed
+    detected
 }
 
 #[test]
@@ -301,11 +298,11 @@ fn every_cut_and_every_extension_is_noticed() {
     let file = build(3, &changes);
     for length in 0..file.len() {
         let cut = file.slice(..length);
-        Segment::open(SegmentId(3), cut).expect_err("a cut file is refused");
+        Segment::open(SegmentId(3), cut).expect_err("a truncated file must be rejected");
     }
     let mut longer = file.to_vec();
     longer.push(0);
-    Segment::open(SegmentId(3), longer.into()).expect_err("a longer file is refused");
+    Segment::open(SegmentId(3), longer.into()).expect_err("trailing bytes must be rejected");
 }
 
 #[test]
@@ -313,7 +310,7 @@ fn damage_after_the_file_was_opened_is_found_by_the_merge() {
     let changes = small();
     let mut segment = open(3, &changes);
     let mut file = build(3, &changes).to_vec();
-    // The last byte of the key table: nothing else looks at it again.
+    // The last byte of the key table, which no other read verifies again.
     let at = file.len() - 45;
     file[at] ^= 1;
     segment.replace_bytes(file.into());
@@ -321,7 +318,7 @@ fn damage_after_the_file_was_opened_is_found_by_the_merge() {
     let error = loop {
         match merge.step(1 << 20, |_| true) {
             Ok(MergeStep::Chunk(_)) => {}
-            other => break other.expect_err("the copy must not hide damage"),
+            other => break other.expect_err("the merge must not hide damage"),
         }
     };
     assert!(matches!(
@@ -344,9 +341,9 @@ fn refusals_name_file_and_offset() {
         (with(0, 0), "at offset 0: not a segment file"),
         (
             with(8, 9),
-            "at offset 8: format version 9 is newer than 1, the newest known",
+            "at offset 8: format version 9 is newer than the supported version 1",
         ),
-        (with(16, 4), "at offset 16: the file holds segment 4"),
+        (with(16, 4), "at offset 16: header has wrong segment ID 4"),
     ] {
         let expected = format!("segment 0000000000000003.seg: damaged {expected}");
         assert_eq!(error, expected);
@@ -380,7 +377,7 @@ fn file_names_are_numbers_in_sixteen_digits() {
     }
 }
 
-/// Scrubs a segment in steps of so many bytes; returns what it read.
+/// Returns the number of bytes verified.
 fn scrub(segment: &Segment, step_bytes: usize) -> Result<usize, Damage> {
     let mut scrub = Scrub::new(segment.clone());
     let mut read = 0;
@@ -423,21 +420,21 @@ fn a_row_that_is_damaged_after_opening_hides_no_change() {
         u64::from_le_bytes(number) as usize
     };
     let rows = offset(8)..offset(8) + changes.len() * 16;
-    let mut noticed = 0;
+    let mut detected = 0;
     for bit in rows.start * 8..rows.end * 8 {
         let mut file = whole.to_vec();
         file[bit / 8] ^= 1 << (bit % 8);
         segment.replace_bytes(file.into());
         for (number, change) in changes.iter().enumerate() {
             let found: Result<Vec<_>, _> = segment.from(change.place).collect();
-            let wanted: Vec<_> = changes[number..].iter().map(stored).collect();
+            let expected: Vec<_> = changes[number..].iter().map(stored).collect();
             match found {
-                Ok(found) => assert_eq!(found, wanted, "bit {bit} from change {number}"),
-                Err(_) => noticed += 1,
+                Ok(found) => assert_eq!(found, expected, "bit {bit} from change {number}"),
+                Err(_) => detected += 1,
             }
         }
     }
-    assert!(noticed > 0);
+    assert!(detected > 0);
 }
 
 #[test]
@@ -448,17 +445,17 @@ fn a_walk_asks_ahead_within_the_file_wherever_it_begins() {
         .collect();
     let segment = open(5, &changes);
     for first in [0, 1, 500, 999] {
-        let (mut ahead, mut asked) = (Ahead::default(), 0);
+        let (mut ahead, mut prefetches) = (Ahead::default(), 0);
         for row in first..changes.len() {
             let before = ahead;
             ahead.reach(&segment, row);
-            asked += u64::from(before != ahead);
+            prefetches += u64::from(before != ahead);
         }
-        // 3 MB in pieces of 256 to 512 KiB.
-        let walked = (changes.len() - first) as u64 * 3000;
+        // 3 MB in prefetches of 256 to 512 KiB.
+        let scanned = (changes.len() - first) as u64 * 3000;
         assert!(
-            (1..=walked / (256 << 10) + 1).contains(&asked),
-            "{first}: {asked}"
+            (1..=scanned / (256 << 10) + 1).contains(&prefetches),
+            "{first}: {prefetches}"
         );
     }
 }

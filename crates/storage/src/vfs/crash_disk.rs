@@ -1,8 +1,8 @@
-//! A disk in memory that loses power, for the tests of this crate.
+//! An in-memory disk that simulates power loss, for this crate's tests.
 //!
-//! Each sector of a file, and its length, is a list of versions: the first is the durable one, the
-//! others were written since. A crash picks one of each. A directory is a list of changes since
-//! its last sync; a crash keeps any of them, and a rename happens wholly or not.
+//! Each sector and each file length is a list of versions, of which the first is durable. A crash picks one
+//! version of each. A directory logs its changes since the last sync, and a crash keeps any subset. Renames
+//! are atomic.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,23 +13,21 @@ use super::{OpenMode, SECTOR_BYTES, Vfs, VfsFile};
 
 type Sector = [u8; SECTOR_BYTES];
 
-/// What a crash does to everything that is not durable.
+/// What happens to unsynced writes in a crash.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Fate {
-    /// It is gone.
     Lost,
-    /// It has reached the disk.
     Kept,
-    /// Either, for each sector, length and name by itself.
+    /// Each sector, length and directory entry is kept or lost independently.
     Torn { seed: u64 },
 }
 
-/// A small generator of numbers that look random; the same seed gives the same ones.
+/// A deterministic random number generator (splitmix64).
 #[derive(Clone, Debug)]
 pub(crate) struct Dice(pub(crate) u64);
 
 impl Dice {
-    /// A number below `bound`, which is not zero.
+    /// `bound` must not be zero.
     pub(crate) fn below(&mut self, bound: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -84,11 +82,11 @@ struct State {
     calls: u64,
     /// The power fails in the middle of this call.
     crash_at: Option<u64>,
-    /// No space can be taken any more.
+    /// Preallocation fails with `StorageFull`.
     full: bool,
 }
 
-/// The disk. Clones are doors to the same one.
+/// Clones share the same disk.
 #[derive(Clone, Debug)]
 pub(crate) struct CrashDisk {
     state: Arc<Mutex<State>>,
@@ -105,11 +103,11 @@ pub(crate) struct CrashFile {
 const ROOT: usize = 0;
 
 fn power_failed() -> io::Error {
-    io::Error::other("the power has failed")
+    io::Error::other("simulated power loss")
 }
 
 impl State {
-    /// Counts a call that changes the disk; true when the power fails in it.
+    /// Returns `true` if the power fails during this call.
     fn call(&mut self) -> io::Result<bool> {
         self.calls += 1;
         match self.crash_at {
@@ -171,7 +169,7 @@ impl State {
         }
     }
 
-    /// Writes a new version of the sectors; `durable` forgets the older ones.
+    /// Adds a new version of the sectors. `durable` discards the older ones.
     fn write(&mut self, node: usize, offset: u64, bytes: &[u8], durable: bool) {
         let (sectors, lengths) = self.file(node);
         let end = offset as usize + bytes.len();
@@ -223,39 +221,38 @@ impl CrashDisk {
         self.state.lock().unwrap()
     }
 
-    /// The power will fail in the middle of the call that is this many calls away; 1 is the next.
+    /// Schedules a power loss during the nth mutating call from now; 1 is the next.
     pub(crate) fn crash_in(&self, calls: u64) {
         let mut state = self.state();
         state.crash_at = Some(state.calls + calls);
     }
 
-    /// Calls so far that could change the disk.
     pub(crate) fn calls(&self) -> u64 {
         self.state().calls
     }
 
-    /// From now on nobody gets space ahead of time.
+    /// Makes all further preallocation fail.
     pub(crate) fn fill(&self) {
         self.state().full = true;
     }
 
-    /// The process died at its call, but the machine goes on: nothing is lost, nor made durable.
+    /// Simulates a process crash without power loss: unsynced data stays, still unsynced.
     pub(crate) fn restart(&self) {
         let mut state = self.state();
         state.crash_at = None;
         state.locks.clear();
     }
 
-    /// The disk as the next start finds it.
-    pub(crate) fn after_crash(&self, fate: Fate) -> Self {
-        let mut dice = Dice(match fate {
+    /// Returns the disk's contents after a power loss.
+    pub(crate) fn after_crash(&self, unsynced: Fate) -> Self {
+        let mut rng = Dice(match unsynced {
             Fate::Torn { seed } => seed,
             Fate::Lost | Fate::Kept => 0,
         });
-        let mut pick = |versions: usize| match fate {
+        let mut pick = |versions: usize| match unsynced {
             Fate::Lost => 0,
             Fate::Kept => versions - 1,
-            Fate::Torn { .. } => dice.below(versions),
+            Fate::Torn { .. } => rng.below(versions),
         };
         let nodes = self
             .state()
@@ -271,7 +268,6 @@ impl CrashDisk {
         }
     }
 
-    /// All bytes of a file.
     pub(crate) fn contents(&self, path: &Path) -> Vec<u8> {
         let file = self.open(path, OpenMode::Read).unwrap();
         let mut bytes = vec![0; file.length().unwrap() as usize];
@@ -279,7 +275,6 @@ impl CrashDisk {
         bytes
     }
 
-    /// Replaces a file, durably.
     pub(crate) fn put(&self, path: &Path, bytes: &[u8]) {
         let _ = self.remove(path);
         let mut file = self
@@ -388,7 +383,7 @@ impl Vfs for CrashDisk {
         assert_eq!(
             from.parent(),
             to.parent(),
-            "this disk renames within a directory"
+            "cross-directory renames are not supported"
         );
         let mut state = self.state();
         let crash = state.call()?;
@@ -483,7 +478,7 @@ impl VfsFile for CrashFile {
         let crash = state.call()?;
         let old = *state.file(self.node).1.last().unwrap();
         if length < old {
-            // What is cut off reads as zeros when the file grows again.
+            // Truncated bytes must read as zeros if the file grows again.
             state.write(self.node, length, &vec![0; (old - length) as usize], false);
         } else {
             let sectors = state.file(self.node).0;

@@ -1,9 +1,8 @@
-//! Large writes past the page cache.
+//! Direct I/O for large writes.
 //!
-//! What is large is copied into the page cache page by page, written from there, and then stands in memory that nobody
-//! reads: the log is read at the next start only, of a state that came from elsewhere a value when a client asks for it. Written directly, 1 MiB costs a fifth of the CPU. The disk takes such
-//! writes in whole blocks from aligned memory, so the ragged ends go the ordinary way, and one sync makes all of it
-//! durable.
+//! The WAL is read only at the next start, and a received snapshot only on demand, so caching them wastes
+//! memory. Writing 1 MiB directly also takes a fifth of the CPU. Direct writes must be block-aligned, so the
+//! unaligned ends go through the page cache. One sync makes both durable.
 //!
 //! Invariant: nobody else writes the blocks of the aligned middle while it is written.
 
@@ -14,25 +13,25 @@ use std::os::unix::fs::FileExt;
 
 use rustix::fs::OFlags;
 
-/// Writes shorter than this are not worth the two further calls.
+/// Shorter writes are not worth the extra system calls.
 pub(super) const DIRECT_BYTES_MIN: usize = 128 << 10;
 
-/// Place, length and memory of a direct write are multiples of this: no disk has larger blocks.
+/// Alignment of a direct write's offset, length and buffer.
 const BLOCK_BYTES: usize = 4096;
 
 /// Bytes copied into aligned memory and written at once.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// Writes a file directly, until the system says that it cannot.
+/// Writes with `O_DIRECT`, unless the file system rejects it.
 #[derive(Debug, Default)]
 pub(super) struct Direct {
     refused: bool,
-    /// One piece and what is needed to align it; empty until the first direct write.
+    /// One chunk plus alignment padding. Allocated on first use.
     memory: Vec<u8>,
 }
 
 impl Direct {
-    /// Writes all bytes, which are not durable yet; false when this file takes no such writes and none was made.
+    /// Writes all bytes without syncing. Returns `false` if the caller must use a buffered write instead.
     pub(super) fn write(&mut self, file: &File, offset: u64, bytes: &[u8]) -> io::Result<bool> {
         if self.refused || bytes.len() < DIRECT_BYTES_MIN {
             return Ok(false);
@@ -47,7 +46,8 @@ impl Direct {
         rustix::fs::fcntl_setfl(file, flags)?;
         match written {
             Ok(()) => {}
-            // Some file systems refuse only the write. What it made of the range is written over.
+            // Some file systems accept the flag but reject the write. The fallback overwrites any partial
+            // data.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
                 self.refused = true;
                 self.memory = Vec::new();
@@ -79,30 +79,30 @@ impl Direct {
     ) -> io::Result<()> {
         self.memory.resize(PIECE_BYTES + BLOCK_BYTES, 0);
         let from = self.memory.as_ptr().align_offset(BLOCK_BYTES);
-        let Some(room) = self.memory.get_mut(from..from.saturating_add(PIECE_BYTES)) else {
+        let Some(buffer) = self.memory.get_mut(from..from.saturating_add(PIECE_BYTES)) else {
             return Err(io::ErrorKind::InvalidInput.into());
         };
         let mut at = offset + start as u64;
-        for piece in middle.chunks(PIECE_BYTES) {
-            let room = &mut room[..piece.len()];
-            room.copy_from_slice(piece);
-            file.write_all_at(room, at)?;
-            at += piece.len() as u64;
+        for chunk in middle.chunks(PIECE_BYTES) {
+            let buffer = &mut buffer[..chunk.len()];
+            buffer.copy_from_slice(chunk);
+            file.write_all_at(buffer, at)?;
+            at += chunk.len() as u64;
         }
         Ok(())
     }
 }
 
-/// The part of so many bytes at a place in a file that is whole blocks of it.
+/// The part of a write that covers whole blocks, as indices into its bytes.
 fn aligned(offset: u64, length: usize) -> Range<usize> {
     let block = BLOCK_BYTES as u64;
-    // Less than a block each, so they fit.
-    let before = (offset.wrapping_neg() % block) as usize;
-    let behind = ((offset + length as u64) % block) as usize;
-    if before + behind >= length {
+    // Both are smaller than a block, so the casts are lossless.
+    let head = (offset.wrapping_neg() % block) as usize;
+    let tail = ((offset + length as u64) % block) as usize;
+    if head + tail >= length {
         return length..length;
     }
-    before..length - behind
+    head..length - tail
 }
 
 #[cfg(test)]

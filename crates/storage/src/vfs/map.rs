@@ -1,9 +1,7 @@
-//! Mapping a file into memory: the only place in the workspace with `unsafe` in it.
+//! Memory-mapped files: the only `unsafe` code in the workspace.
 //!
-//! Whoever looks up single changes touches a page here and a page there, so the system is asked not to
-//! read around them: a page that is missing costs one read of a page, where it would cost 128 KiB, most
-//! of them for nothing, and memory that other pages have to leave. Whoever walks over a file says so
-//! ahead of its steps ([`Mapped::will_need`]).
+//! Point lookups are random, so kernel read-ahead is disabled. A miss then reads one page instead of 128 KiB,
+//! which would evict useful pages. Scans prefetch explicitly ([`Mapped::will_need`]).
 
 #![allow(unsafe_code)]
 
@@ -15,11 +13,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use memmap2::{Advice, Mmap};
 
-/// The bytes of a file that nobody writes any more. A clone shares them.
+/// The bytes of an immutable file. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Mapped {
     bytes: Bytes,
-    /// None where the bytes are in memory anyway.
+    /// `None` if the bytes are on the heap.
     map: Option<Arc<Mmap>>,
 }
 
@@ -30,14 +28,13 @@ impl Mapped {
         &self.bytes
     }
 
-    /// Asks the system to read these bytes from the disk before they are looked at, and does not wait for
-    /// it. What lies beyond the end is left out. Nothing depends on it but time.
+    /// Asks the kernel to read a range in the background. Only a hint; the range is clamped to the file.
     pub fn will_need(&self, range: Range<usize>) {
         let end = range.end.min(self.bytes.len());
         if let Some(map) = &self.map
             && range.start < end
         {
-            // A system that cannot reads each page when it is touched.
+            // On failure, pages are simply read on first access.
             let _ = map.advise_range(Advice::WillNeed, range.start, end - range.start);
         }
     }
@@ -49,20 +46,18 @@ impl From<Bytes> for Mapped {
     }
 }
 
-/// The bytes of a file that nobody changes any more, read from the page cache on demand.
+/// The file must no longer change.
 pub(super) fn map(file: &File) -> io::Result<Mapped> {
     if file.metadata()?.len() == 0 {
         // An empty mapping is an error on some systems.
         return Ok(Bytes::new().into());
     }
-    // SAFETY: the bytes behind a shared slice must not change. `VfsFile::map` is for files that
-    // are complete: this process writes them no more, and never cuts them; a removed file lives
-    // until its last mapping is gone. Other processes are kept out by the lock of the data
-    // directory, and its mode bits let nobody but the owner in. An owner who edits a file beneath
-    // a running member changes data that each reader has checked by its own checksum at each
-    // read; one who cuts it ends the process by a signal.
+    // SAFETY: the mapped bytes must not change. `VfsFile::map` is only for complete files, which this process
+    // never writes or truncates again, and a removed file lives until it is unmapped. The data directory's
+    // lock and owner-only permissions keep other processes out. If the owner edits a file anyway, the
+    // per-read checksums detect it; truncating it kills the process with SIGBUS.
     let map = Arc::new(unsafe { Mmap::map(file) }?);
-    // A system that cannot reads more than is asked for.
+    // On failure, the kernel merely reads ahead more than necessary.
     let _ = map.advise(Advice::Random);
     Ok(Mapped {
         bytes: Bytes::from_owner(Whole(Arc::clone(&map))),
@@ -70,7 +65,7 @@ pub(super) fn map(file: &File) -> io::Result<Mapped> {
     })
 }
 
-/// The bytes of a map that others share.
+/// Lets `Bytes` co-own a mapping.
 struct Whole(Arc<Mmap>);
 
 impl AsRef<[u8]> for Whole {

@@ -1,16 +1,15 @@
-//! The one door to the disk.
+//! The file system abstraction.
 //!
-//! Nobody else in the core crates calls the operating system for files. Each call here is one call
-//! to the disk, so that a simulated disk can fail, delay or crash at every one of them. What
-//! survives a crash is exactly this:
+//! The core crates access files only through it. Each method is one disk operation, so a simulated disk can
+//! fail, delay or crash at any of them. Only the following is guaranteed to survive a crash:
 //!
 //! - bytes passed to [`VfsFile::write_through`] once it has returned, and bytes written or lengths
 //!   set before a [`VfsFile::sync`] that has returned;
 //! - names created, renamed or removed in a directory before a [`Vfs::sync_directory`] on it that
 //!   has returned. A file's bytes may be durable while its name is not.
 //!
-//! Everything else may survive wholly, in 512-byte sectors, or not at all. `write_through` vouches
-//! for its own range only: bytes that `write_at` put elsewhere in the same file stay at risk.
+//! Anything else may survive fully, in 512-byte sectors, or not at all. `write_through` covers only its own
+//! range, not earlier `write_at` calls on the same file.
 
 #[cfg(test)]
 pub(crate) mod crash_disk;
@@ -29,47 +28,47 @@ pub use map::Mapped;
 pub use os::{OsFile, OsVfs, SyncMode};
 pub use output::FileOutput;
 
-/// Mode bits of directories, as etcd sets them: only the owner may enter.
+/// Owner-only directory permissions, as in etcd.
 pub const DIRECTORY_MODE: u32 = 0o700;
-/// Mode bits of files, as etcd sets them: only the owner may read or write.
+/// Owner-only file permissions, as in etcd.
 pub const FILE_MODE: u32 = 0o600;
-/// The unit in which disks write: after a crash a sector holds its old or its new bytes.
+/// The unit of atomic writes: after a crash a sector holds either its old or its new bytes.
 pub const SECTOR_BYTES: usize = 512;
 
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenMode {
-    /// The file must exist; it is only read.
+    /// Opens an existing file read-only.
     Read,
-    /// The file must exist; it is read and written.
+    /// Opens an existing file for reading and writing.
     ReadWrite,
-    /// The file must not exist; it is created empty with these mode bits, read and written.
+    /// Creates a file for reading and writing. Fails if it exists.
     CreateNew {
         /// Permission bits such as [`FILE_MODE`].
         mode: u32,
     },
 }
 
-/// The room on a disk, in bytes.
+/// Free and total space of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskSpace {
-    /// What files of this process may still take.
+    /// Space available to this process.
     pub free_bytes: u64,
-    /// The whole disk.
+    /// Size of the file system.
     pub total_bytes: u64,
 }
 
-/// How many files a file system takes: some run out of inodes long before they run out of bytes.
+/// Inode counts. Some file systems run out of inodes long before they run out of space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Inodes {
-    /// How many more files there may be; `u64::MAX` without a bound.
+    /// Free inodes; `u64::MAX` if unlimited.
     pub free: u64,
-    /// How many there may be in all; `u64::MAX` without a bound.
+    /// Total inodes; `u64::MAX` if unlimited.
     pub total: u64,
 }
 
 impl Inodes {
-    /// Of a file system that makes inodes as it needs them.
+    /// For file systems that allocate inodes dynamically.
     pub const UNBOUNDED: Self = Self {
         free: u64::MAX,
         total: u64::MAX,
@@ -80,8 +79,7 @@ impl Inodes {
 ///
 /// # Errors
 ///
-/// Every call passes on what the disk says; [`io::ErrorKind`] is kept, so that a full disk is
-/// `StorageFull` and a missing file `NotFound`.
+/// I/O errors keep their [`io::ErrorKind`], such as `StorageFull` and `NotFound`.
 pub trait Vfs: Clone + Send + 'static {
     /// An open file of this file system.
     type File: VfsFile;
@@ -96,13 +94,13 @@ pub trait Vfs: Clone + Send + 'static {
     fn create_directory(&self, path: &Path, mode: u32) -> io::Result<()>;
     /// Renames a file or a directory; a file at the target is replaced.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Removes the name of a file; open handles stay usable.
+    /// Unlinks a file. Open handles stay usable.
     fn remove(&self, path: &Path) -> io::Result<()>;
     /// Removes an empty directory.
     fn remove_directory(&self, path: &Path) -> io::Result<()>;
-    /// Makes the names in a directory durable.
+    /// Makes a directory's entries durable.
     fn sync_directory(&self, directory: &Path) -> io::Result<()>;
-    /// The room on the disk that holds a directory. A disk without an end has all there is.
+    /// Returns the space on the directory's file system. Unlimited by default.
     fn space(&self, directory: &Path) -> io::Result<DiskSpace> {
         let _ = directory;
         Ok(DiskSpace {
@@ -110,25 +108,25 @@ pub trait Vfs: Clone + Send + 'static {
             total_bytes: u64::MAX,
         })
     }
-    /// How many files the disk takes that holds a directory.
+    /// Returns the inode counts of the directory's file system.
     fn inodes(&self, directory: &Path) -> io::Result<Inodes> {
         let _ = directory;
         Ok(Inodes::UNBOUNDED)
     }
 }
 
-/// An open file. Dropping it closes it and gives up its lock.
+/// An open file. Dropping it closes it and releases its lock.
 ///
 /// # Errors
 ///
-/// As for [`Vfs`]. After a failed write or sync nothing is known about the bytes: do not retry.
+/// As for [`Vfs`]. After a failed write or sync the contents are undefined; do not retry.
 pub trait VfsFile: Send + 'static {
     /// Length in bytes.
     fn length(&self) -> io::Result<u64>;
     /// Reads up to `buffer.len()` bytes; fewer only at the end of the file, 0 beyond it.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
-    /// All bytes of a file that nobody writes any more. They may be read from the disk only when
-    /// they are looked at, and stay readable when the file is removed.
+    /// Maps a file that no longer changes. The bytes may be loaded lazily, and stay readable after the file
+    /// is removed.
     fn map(&self) -> io::Result<Mapped> {
         let length = usize::try_from(self.length()?).map_err(io::Error::other)?;
         let mut bytes = vec![0; length];
@@ -138,22 +136,22 @@ pub trait VfsFile: Send + 'static {
     }
     /// Writes all bytes to the page cache; a gap before `offset` reads as zeros.
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    /// The same for much that nobody reads soon: past the page cache where the disk lets it. No more durable than with
-    /// [`VfsFile::write_at`].
+    /// Like [`VfsFile::write_at`], but bypasses the page cache if possible. For bulk data that is not read
+    /// soon. Does not sync.
     fn write_past_cache(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.write_at(offset, bytes)
     }
     /// Writes all bytes; they and the length that makes them readable are durable on return.
     fn write_through(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    /// Takes space on the disk for the first `length` bytes without changing the length. A disk
-    /// that cannot do so ahead of time says `Ok`; only a full one fails, with `StorageFull`.
+    /// Preallocates the first `length` bytes without changing the file's length. Succeeds if preallocation is
+    /// unsupported, and fails with `StorageFull` on a full disk.
     fn reserve(&mut self, length: u64) -> io::Result<()>;
-    /// Cuts the file or extends it by zeros.
+    /// Truncates the file or extends it with zeros.
     fn set_length(&mut self, length: u64) -> io::Result<()>;
     /// Makes bytes and length durable.
     fn sync(&mut self) -> io::Result<()>;
-    /// Takes the exclusive lock of the whole file without waiting; false when another open file
-    /// holds it, in this process or in any other. The file must be open for writing. An official
-    /// etcd takes the same kind of lock, so that each keeps the other out.
+    /// Locks the whole file exclusively without waiting. Returns `false` if another open file, in any
+    /// process, holds the lock. The file must be open for writing. etcd uses the same kind of lock, so the
+    /// two exclude each other.
     fn try_lock(&mut self) -> io::Result<bool>;
 }

@@ -1,4 +1,4 @@
-//! The real disk.
+//! The operating system's file system.
 
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
@@ -9,12 +9,11 @@ use std::path::Path;
 use super::direct::Direct;
 use super::{DiskSpace, Inodes, Mapped, OpenMode, Vfs, VfsFile, map};
 
-/// What makes bytes durable.
+/// How writes are made durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SyncMode {
-    /// `write_through` is one synchronous write (the meaning of `O_DSYNC`, asked for per write).
-    /// Where the system does not know that, it behaves like [`SyncMode::Fdatasync`]. Large writes go past the page
-    /// cache where the file system lets them, and are made durable by an `fdatasync`.
+    /// `write_through` is one write with `RWF_DSYNC`, falling back to [`SyncMode::Fdatasync`] if that is
+    /// unsupported. Large writes use direct I/O if possible, followed by `fdatasync`.
     #[default]
     Dsync,
     /// `write_through` is a write and an `fdatasync`.
@@ -23,14 +22,14 @@ pub enum SyncMode {
     Never,
 }
 
-/// The file system of the machine.
+/// The real file system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OsVfs {
     sync: SyncMode,
 }
 
 impl OsVfs {
-    /// A door to the machine's disk that syncs in this way.
+    /// Creates a handle with the given sync mode.
     #[must_use]
     pub fn new(sync: SyncMode) -> Self {
         Self { sync }
@@ -63,7 +62,7 @@ impl Vfs for OsVfs {
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in std::fs::read_dir(directory)? {
-            // A name that is no text is none that we or etcd ever gave.
+            // Neither Kvorum nor etcd creates names that are not UTF-8.
             if let Ok(name) = entry?.file_name().into_string() {
                 names.push(name);
             }
@@ -79,10 +78,10 @@ impl Vfs for OsVfs {
         let mut builder = DirBuilder::new();
         let created = builder.mode(mode).create(path);
         match std::fs::read_link(path) {
-            // A link to a directory that is yet to be made.
+            // A dangling symlink: create its target.
             Ok(target) if created.is_err() && !path.exists() => {
-                let above = path.parent().unwrap_or(Path::new("."));
-                builder.recursive(true).create(above.join(target))
+                let parent = path.parent().unwrap_or(Path::new("."));
+                builder.recursive(true).create(parent.join(target))
             }
             _ => created,
         }
@@ -117,7 +116,7 @@ impl Vfs for OsVfs {
 
     fn inodes(&self, directory: &Path) -> io::Result<Inodes> {
         let disk = rustix::fs::statvfs(directory)?;
-        // A file system that has as many as it needs says that it has none.
+        // File systems with dynamic inodes report zero.
         if disk.f_files == 0 {
             return Ok(Inodes::UNBOUNDED);
         }
@@ -128,7 +127,7 @@ impl Vfs for OsVfs {
     }
 }
 
-/// An open file of the machine.
+/// An open file on the real file system.
 #[derive(Debug)]
 pub struct OsFile {
     file: File,
@@ -206,9 +205,8 @@ impl VfsFile for OsFile {
     }
 }
 
-/// Takes the kind of lock that etcd takes, because the other kind does not keep an etcd out: on
-/// Linux a write lock of the open file description over the whole file, however long it grows. Unlike
-/// the classic lock of `fcntl` it belongs to this open file and not to the process.
+/// Takes an open file description lock on the whole file, as etcd does on Linux; `flock` would not exclude
+/// etcd. Unlike a classic `fcntl` lock, it belongs to the open file instead of the process.
 ///
 /// Source: etcd v3.7.1, `client/pkg/fileutil/lock_linux.go`, `ofdTryLockFile`.
 #[cfg(target_os = "linux")]
@@ -227,7 +225,7 @@ fn try_lock(file: &File) -> io::Result<bool> {
     match fcntl(file, FcntlArg::F_OFD_SETLK(&whole_file)) {
         Ok(_) => Ok(true),
         Err(Errno::EAGAIN | Errno::EACCES) => Ok(false),
-        // The system does not know these locks. etcd takes the other kind there, too.
+        // OFD locks are unsupported. etcd also falls back to `flock`.
         Err(Errno::EINVAL) => try_flock(file),
         Err(error) => Err(error.into()),
     }
@@ -247,9 +245,9 @@ fn try_flock(file: &File) -> io::Result<bool> {
     }
 }
 
-/// Writes synchronously; false when the system cannot and nothing can have been made durable.
+/// Returns `false` if `RWF_DSYNC` is unsupported.
 ///
-/// Asking per write keeps one file handle, and so one lock, where `O_DSYNC` would need a second.
+/// `O_DSYNC` would need a second file handle, and thus a second lock.
 #[cfg(target_os = "linux")]
 fn write_all_dsync(file: &File, offset: u64, bytes: &[u8]) -> io::Result<bool> {
     use rustix::io::{Errno, ReadWriteFlags};
@@ -302,7 +300,7 @@ mod tests {
     use super::*;
     use crate::vfs::{DIRECTORY_MODE, FILE_MODE};
 
-    /// A directory of its own for one test; gone at the end.
+    /// Removed on drop.
     struct Place(PathBuf);
 
     impl Place {
@@ -310,11 +308,11 @@ mod tests {
             static NUMBER: AtomicU32 = AtomicU32::new(0);
             let number = NUMBER.fetch_add(1, Ordering::Relaxed);
             let name = format!("kvorum-vfs-{}-{number}", std::process::id());
-            let place = Self(std::env::temp_dir().join(name));
+            let dir = Self(std::env::temp_dir().join(name));
             OsVfs::default()
-                .create_directory(&place.0, DIRECTORY_MODE)
+                .create_directory(&dir.0, DIRECTORY_MODE)
                 .unwrap();
-            place
+            dir
         }
 
         fn file(&self) -> PathBuf {
@@ -333,17 +331,17 @@ mod tests {
     #[test]
     fn bytes_are_read_back_in_every_sync_mode() {
         for sync in [SyncMode::Dsync, SyncMode::Fdatasync, SyncMode::Never] {
-            let place = Place::new();
+            let dir = Place::new();
             let disk = OsVfs::new(sync);
-            let mut file = disk.open(&place.file(), CREATE).unwrap();
+            let mut file = disk.open(&dir.file(), CREATE).unwrap();
             file.reserve(1 << 16).unwrap();
-            assert_eq!(file.length().unwrap(), 0, "taking space leaves the length");
+            assert_eq!(file.length().unwrap(), 0, "preallocation must not change the length");
             file.write_through(4, b"durable").unwrap();
             file.write_at(0, b"page").unwrap();
             file.sync().unwrap();
-            disk.sync_directory(&place.0).unwrap();
+            disk.sync_directory(&dir.0).unwrap();
             let mut buffer = [0; 32];
-            let read = disk.open(&place.file(), OpenMode::Read).unwrap();
+            let read = disk.open(&dir.file(), OpenMode::Read).unwrap();
             assert_eq!(read.read_at(0, &mut buffer).unwrap(), 11, "{sync:?}");
             assert_eq!(&buffer[..11], b"pagedurable");
             file.set_length(2).unwrap();
@@ -355,9 +353,9 @@ mod tests {
     #[test]
     fn large_writes_are_read_back_wherever_they_begin_and_end() {
         for sync in [SyncMode::Dsync, SyncMode::Fdatasync, SyncMode::Never] {
-            let place = Place::new();
+            let dir = Place::new();
             let disk = OsVfs::new(sync);
-            let mut file = disk.open(&place.file(), CREATE).unwrap();
+            let mut file = disk.open(&dir.file(), CREATE).unwrap();
             file.reserve(8 << 20).unwrap();
             let mut expected = Vec::new();
             for (number, length) in [300, 200_000, 4096, 1 << 20, 131_072, 3_000_008, 8]
@@ -368,7 +366,7 @@ mod tests {
                 file.write_through(expected.len() as u64, &bytes).unwrap();
                 expected.extend_from_slice(&bytes);
                 let mut found = vec![0; expected.len() + 1];
-                let read = disk.open(&place.file(), OpenMode::Read).unwrap();
+                let read = disk.open(&dir.file(), OpenMode::Read).unwrap();
                 assert_eq!(read.read_at(0, &mut found).unwrap(), expected.len());
                 assert!(found[..expected.len()] == expected, "{sync:?} {length}");
             }
@@ -378,9 +376,9 @@ mod tests {
     #[test]
     fn what_is_written_past_the_cache_is_mapped_and_read_back() {
         for sync in [SyncMode::Dsync, SyncMode::Fdatasync, SyncMode::Never] {
-            let place = Place::new();
+            let dir = Place::new();
             let disk = OsVfs::new(sync);
-            let mut file = disk.open(&place.file(), CREATE).unwrap();
+            let mut file = disk.open(&dir.file(), CREATE).unwrap();
             let mut expected = Vec::new();
             for (number, length) in [1 << 20, 1 << 20, 300_004, 17, 262_144]
                 .into_iter()
@@ -392,7 +390,7 @@ mod tests {
                 expected.extend_from_slice(&bytes);
             }
             file.sync().unwrap();
-            let map = disk.open(&place.file(), OpenMode::Read).unwrap().map();
+            let map = disk.open(&dir.file(), OpenMode::Read).unwrap().map();
             assert!(map.unwrap().bytes() == &expected, "{sync:?}");
         }
     }
@@ -400,23 +398,23 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[test]
     fn much_is_written_past_the_cache_where_the_disk_lets_it() {
-        let place = Place::new();
-        let mut file = OsVfs::default().open(&place.file(), CREATE).unwrap();
+        let dir = Place::new();
+        let mut file = OsVfs::default().open(&dir.file(), CREATE).unwrap();
         file.write_past_cache(0, &vec![7; 1 << 20]).unwrap();
-        // A file system that takes no such writes says so once, and is not asked again.
+        // Direct I/O was either used or found to be unsupported.
         assert_ne!(file.direct.is_in_use(), file.direct.is_refused());
     }
 
     #[test]
     fn a_map_outlives_its_file_and_an_empty_one_is_no_error() {
-        let place = Place::new();
+        let dir = Place::new();
         let disk = OsVfs::default();
-        let mut file = disk.open(&place.file(), CREATE).unwrap();
+        let mut file = disk.open(&dir.file(), CREATE).unwrap();
         assert_eq!(file.map().unwrap().bytes(), "");
         file.write_at(0, b"bytes").unwrap();
         let map = file.map().unwrap();
         drop(file);
-        disk.remove(&place.file()).unwrap();
+        disk.remove(&dir.file()).unwrap();
         map.will_need(2..usize::MAX);
         map.will_need(9..12);
         assert_eq!(map.bytes(), "bytes");
@@ -424,23 +422,23 @@ mod tests {
 
     #[test]
     fn only_the_owner_may_enter_and_read() {
-        let place = Place::new();
-        drop(OsVfs::default().open(&place.file(), CREATE).unwrap());
+        let dir = Place::new();
+        drop(OsVfs::default().open(&dir.file(), CREATE).unwrap());
         let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
-        assert_eq!((mode(&place.0), mode(&place.file())), (0o700, 0o600));
+        assert_eq!((mode(&dir.0), mode(&dir.file())), (0o700, 0o600));
     }
 
     #[test]
     fn lock_is_held_by_one_open_file_until_it_is_dropped() {
-        let place = Place::new();
+        let dir = Place::new();
         let disk = OsVfs::default();
-        let mut first = disk.open(&place.file(), CREATE).unwrap();
-        let mut second = disk.open(&place.file(), OpenMode::ReadWrite).unwrap();
+        let mut first = disk.open(&dir.file(), CREATE).unwrap();
+        let mut second = disk.open(&dir.file(), OpenMode::ReadWrite).unwrap();
         assert!(first.try_lock().unwrap());
-        assert!(first.try_lock().unwrap(), "its own lock is not in the way");
+        assert!(first.try_lock().unwrap(), "the holder can lock again");
         assert!(!second.try_lock().unwrap());
         // A classic lock of this process would be lost when any handle of the file is closed.
-        drop(disk.open(&place.file(), OpenMode::Read).unwrap());
+        drop(disk.open(&dir.file(), OpenMode::Read).unwrap());
         assert!(!second.try_lock().unwrap());
         drop(first);
         assert!(second.try_lock().unwrap());
@@ -452,41 +450,41 @@ mod tests {
         use nix::fcntl::{FcntlArg, fcntl};
         use nix::libc;
 
-        let place = Place::new();
+        let dir = Place::new();
         let disk = OsVfs::default();
-        let mut ours = disk.open(&place.file(), CREATE).unwrap();
-        let theirs = disk.open(&place.file(), OpenMode::ReadWrite).unwrap();
-        let asked = libc::flock {
+        let mut ours = disk.open(&dir.file(), CREATE).unwrap();
+        let theirs = disk.open(&dir.file(), OpenMode::ReadWrite).unwrap();
+        let request = libc::flock {
             l_type: libc::F_WRLCK as libc::c_short,
             l_whence: libc::SEEK_SET as libc::c_short,
             l_start: 0,
             l_len: 0,
             l_pid: 0,
         };
-        let in_the_way = || {
-            let mut found = asked;
+        let is_locked = || {
+            let mut found = request;
             fcntl(&theirs.file, FcntlArg::F_OFD_GETLK(&mut found)).unwrap();
             i32::from(found.l_type) != libc::F_UNLCK
         };
-        assert!(!in_the_way());
+        assert!(!is_locked());
         assert!(ours.try_lock().unwrap());
-        assert!(in_the_way());
-        theirs.file.try_lock().expect("flock is another matter");
+        assert!(is_locked());
+        theirs.file.try_lock().expect("flock is independent of OFD locks");
         drop(ours);
-        fcntl(&theirs.file, FcntlArg::F_OFD_SETLK(&asked)).unwrap();
-        let mut ours = disk.open(&place.file(), OpenMode::ReadWrite).unwrap();
+        fcntl(&theirs.file, FcntlArg::F_OFD_SETLK(&request)).unwrap();
+        let mut ours = disk.open(&dir.file(), OpenMode::ReadWrite).unwrap();
         assert!(!ours.try_lock().unwrap());
     }
 
     #[test]
     fn directory_behind_a_dangling_link_is_created() {
-        let place = Place::new();
+        let dir = Place::new();
         let disk = OsVfs::default();
-        let link = place.0.join("link");
+        let link = dir.0.join("link");
         std::os::unix::fs::symlink("volume/wal", &link).unwrap();
         assert!(!disk.exists(&link).unwrap());
         disk.create_directory(&link, DIRECTORY_MODE).unwrap();
-        assert!(place.0.join("volume/wal").is_dir());
+        assert!(dir.0.join("volume/wal").is_dir());
         let again = disk.create_directory(&link, DIRECTORY_MODE);
         assert_eq!(again.unwrap_err().kind(), io::ErrorKind::AlreadyExists);
         let inodes = disk.inodes(&link).unwrap();
@@ -495,15 +493,15 @@ mod tests {
 
     #[test]
     fn names_are_taken_once_and_can_be_moved() {
-        let place = Place::new();
+        let dir = Place::new();
         let disk = OsVfs::default();
-        drop(disk.open(&place.file(), CREATE).unwrap());
-        let again = disk.open(&place.file(), CREATE).map(drop);
+        drop(disk.open(&dir.file(), CREATE).unwrap());
+        let again = disk.open(&dir.file(), CREATE).map(drop);
         assert_eq!(again.unwrap_err().kind(), io::ErrorKind::AlreadyExists);
-        disk.rename(&place.file(), &place.0.join("moved")).unwrap();
-        assert_eq!(disk.list(&place.0).unwrap(), ["moved"]);
-        assert!(!disk.exists(&place.file()).unwrap());
-        disk.remove(&place.0.join("moved")).unwrap();
-        disk.remove_directory(&place.0).unwrap();
+        disk.rename(&dir.file(), &dir.0.join("moved")).unwrap();
+        assert_eq!(disk.list(&dir.0).unwrap(), ["moved"]);
+        assert!(!disk.exists(&dir.file()).unwrap());
+        disk.remove(&dir.0.join("moved")).unwrap();
+        disk.remove_directory(&dir.0).unwrap();
     }
 }

@@ -1,24 +1,22 @@
-//! A file as a stream of bytes that are written once, from the first to the last.
+//! Buffered sequential writes to a new file.
 
 use std::io::{self, Write};
 
 use super::VfsFile;
 
-/// Bytes gathered for one write to the disk.
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// Writes a new file from its beginning. What was written is durable after
-/// [`FileOutput::finish`], and not before.
+/// Writes a new file sequentially. The data is durable only after [`FileOutput::finish`].
 #[derive(Debug)]
 pub struct FileOutput<F> {
     file: F,
     buffer: Vec<u8>,
-    /// Where the buffer belongs in the file.
+    /// File offset of the buffer's first byte.
     offset: u64,
 }
 
 impl<F: VfsFile> FileOutput<F> {
-    /// At the beginning of an empty file.
+    /// `file` must be empty.
     pub fn new(file: F) -> Self {
         Self {
             file,
@@ -27,11 +25,11 @@ impl<F: VfsFile> FileOutput<F> {
         }
     }
 
-    /// Writes what is left and makes everything durable; gives the file back, and its length.
+    /// Flushes and syncs. Returns the file and its length.
     ///
     /// # Errors
     ///
-    /// What the disk says.
+    /// Any I/O error.
     pub fn finish(mut self) -> io::Result<(F, u64)> {
         self.flush()?;
         self.file.sync()?;
@@ -44,8 +42,8 @@ impl<F: VfsFile> Write for FileOutput<F> {
         if self.buffer.len() >= BUFFER_BYTES {
             self.flush()?;
         }
-        let room = BUFFER_BYTES - self.buffer.len();
-        let taken = &bytes[..bytes.len().min(room)];
+        let free_space = BUFFER_BYTES - self.buffer.len();
+        let taken = &bytes[..bytes.len().min(free_space)];
         self.buffer.extend_from_slice(taken);
         Ok(taken.len())
     }

@@ -1,27 +1,27 @@
-//! What can go wrong in the log.
+//! WAL errors.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use kvorum_proto::ids::LogIndex;
 
-/// An error of the write-ahead log. None of them may be retried on the same files: after a failed
-/// write or sync the process stops, and what is on disk is judged anew by the next start.
+/// A WAL error. After a failed write or sync the process must stop instead of retrying; the next start
+/// validates the files.
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
-    /// Creating a log where one is already.
-    #[error("{}: a write-ahead log exists already", directory.display())]
+    /// The directory already contains a WAL.
+    #[error("{}: a write-ahead log already exists", directory.display())]
     Exists {
         /// The log's directory.
         directory: PathBuf,
     },
-    /// Opening a directory that holds no log file.
+    /// The directory contains no WAL file.
     #[error("{}: no write-ahead log file found", directory.display())]
     Missing {
         /// The log's directory.
         directory: PathBuf,
     },
-    /// Another process (or an official etcd) has the log open. The caller may wait and open again.
+    /// Another process, possibly etcd, has the WAL open. The caller may retry later.
     #[error("{}: file already locked by another process", file.display())]
     Locked {
         /// The file whose lock is held.
@@ -32,17 +32,17 @@ pub enum WalError {
     DiskFull {
         /// The file that could not grow.
         file: PathBuf,
-        /// What was being done.
+        /// The operation that failed.
         operation: &'static str,
     },
-    /// The disk refused.
+    /// An I/O error.
     #[error("{}: {operation} failed", file.display())]
     Disk {
         /// The file or directory concerned.
         file: PathBuf,
-        /// What was being done.
+        /// The operation that failed.
         operation: &'static str,
-        /// What the disk said.
+        /// The underlying error.
         source: io::Error,
     },
     /// A file is missing between two others.
@@ -58,67 +58,67 @@ pub enum WalError {
         /// Name of the first file after it.
         after: String,
     },
-    /// The bytes cannot be what was written. Nothing was changed on disk.
+    /// A file is corrupt. Nothing was changed on disk.
     #[error(
         "{}: damaged at offset {offset}: {damage}; \
-         restore this member from its peers or a backup, the file was left as it is", file.display()
+         restore this member from its peers or a backup (the file was not modified)", file.display()
     )]
     Damaged {
         /// The damaged file.
         file: PathBuf,
-        /// Where in the file, in bytes.
+        /// File offset.
         offset: u64,
         /// What is wrong there.
         damage: Damage,
     },
 }
 
-/// What is wrong with the bytes at one place of a log file.
+/// The kind of corruption in a WAL file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Damage {
-    /// The length field has impossible bits.
-    #[error("impossible frame length field {0:#018x}")]
+    /// The length field is invalid.
+    #[error("invalid frame length field {0:#018x}")]
     Length(u64),
-    /// The frame says it is longer than what is left of the file.
+    /// The frame extends past the end of the file.
     #[error("unexpected end of file: frame of {frame} bytes, {left} bytes left")]
     Truncated {
-        /// Bytes of the frame by its length field.
+        /// Frame size according to its length field.
         frame: u64,
-        /// Bytes of the file from the frame's start.
+        /// Bytes from the frame's start to the end of the file.
         left: u64,
     },
-    /// The bytes after a record up to the next multiple of eight are not zero.
+    /// The padding after a record is not zero.
     #[error("frame padding is not zero")]
     Padding,
-    /// The frame holds no record.
-    #[error("not a record")]
+    /// The frame does not contain a valid record.
+    #[error("malformed record")]
     Record,
-    /// The record is of a kind that no version of etcd writes.
+    /// The record type is unknown.
     #[error("unexpected block type {0}")]
     Kind(u64),
-    /// The running checksum says otherwise.
+    /// The running checksum does not match.
     #[error("walpb: crc mismatch: expected {expected:08x}, found {found:08x}")]
     Checksum {
-        /// What the bytes so far give.
+        /// The computed checksum.
         expected: u32,
-        /// What the record says.
+        /// The checksum in the record.
         found: u32,
     },
-    /// The record's data is no message of its kind.
+    /// The record's data does not decode as its type.
     #[error("the {0} record cannot be decoded")]
     Message(&'static str),
     /// The file does not begin with a checksum and a metadata record.
     #[error("the file does not begin with a checksum and a metadata record")]
     Head,
-    /// Bytes follow where the log should have ended.
-    #[error("bytes follow the end of the log")]
+    /// Nonzero bytes follow the end of the log.
+    #[error("unexpected data after the end of the log")]
     AfterEnd,
-    /// The end of the log is broken, but records that were written later follow it.
+    /// The damage looks like a torn tail, but records written later follow it.
     #[error("{cause}, and later records follow at offset {behind}")]
     Behind {
         /// What is wrong.
         cause: Box<Damage>,
-        /// Where the first later record stands, in bytes.
+        /// Offset of the first later record.
         behind: u64,
     },
     /// Two metadata records differ.
@@ -132,13 +132,13 @@ pub enum Damage {
         /// The index found after it.
         found: LogIndex,
     },
-    /// The record contradicts those before it in a way that raft never does.
+    /// The record conflicts with earlier ones in a way that Raft cannot produce.
     #[error("{0}")]
     Contradiction(&'static str),
 }
 
 impl WalError {
-    /// Names the file and the deed; a full disk becomes [`WalError::DiskFull`].
+    /// Adds context to an I/O error. A full disk becomes [`WalError::DiskFull`].
     pub(super) fn disk(file: &Path, operation: &'static str, source: io::Error) -> Self {
         let file = file.to_owned();
         match source.kind() {

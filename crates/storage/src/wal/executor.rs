@@ -1,5 +1,4 @@
-//! Does the log's jobs on a disk. Blocking, and without a thread: the shell decides where each
-//! lane runs.
+//! Runs WAL jobs with blocking I/O. The shell chooses the thread for each lane.
 
 use std::path::{Path, PathBuf};
 
@@ -9,17 +8,17 @@ use super::job::{Job, Work};
 use super::segment::{SegmentName, Spare};
 use crate::vfs::{FILE_MODE, OpenMode, Vfs, VfsFile};
 
-/// Zeros are written in pieces of this many bytes.
+/// Zeros are written in chunks of this size.
 const ZEROS: &[u8] = &[0; 64 << 10];
 
-/// What an executor has done since it was opened, for metrics.
+/// Write counters for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Bytes of groups and file heads written, zeros ahead not counted.
+    /// Bytes of groups and file heads, excluding zero-fill.
     pub bytes_written: u64,
     /// Groups written and made durable.
     pub groups: u64,
-    /// Files begun after the first.
+    /// Number of file rotations.
     pub cuts: u64,
 }
 
@@ -49,15 +48,15 @@ impl<V: Vfs> Executor<V> {
         }
     }
 
-    /// Does a job of the foreground lane; on return its effects are durable.
+    /// Runs a foreground job. Its effects are durable on return.
     ///
     /// # Errors
     ///
-    /// When the disk refuses. The job must not be tried again: the process stops.
+    /// Any I/O error. The process must stop instead of retrying.
     ///
     /// # Panics
     ///
-    /// On a job of the other lane or of another log.
+    /// If the job is a background job or belongs to another WAL.
     pub fn run(&mut self, job: &Job) -> Result<(), WalError> {
         match &job.work {
             Work::Write {
@@ -77,12 +76,12 @@ impl<V: Vfs> Executor<V> {
                 self.begin(*next, head, *spare, *prepared)
             }
             Work::ZeroAhead { .. } | Work::Prepare { .. } | Work::Remove { .. } => {
-                panic!("a background job was given to the foreground")
+                panic!("foreground WAL executor received a background job")
             }
         }
     }
 
-    /// What was done so far.
+    /// Returns the write counters.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.counts
@@ -94,7 +93,7 @@ impl<V: Vfs> Executor<V> {
         file.write_through(offset, bytes).map_err(|source| {
             WalError::disk(
                 &self.directory.join(name.to_string()),
-                "writing a group",
+                "writing records",
                 source,
             )
         })?;
@@ -103,20 +102,20 @@ impl<V: Vfs> Executor<V> {
         Ok(())
     }
 
-    /// Its groups are durable already; if the cut is lost in a crash, zeros stand there instead.
+    /// Needs no sync: the groups are durable, and a lost truncation only leaves trailing zeros.
     fn end_current(&mut self, full: SegmentName, used: u64) -> Result<(), WalError> {
         let (name, file) = &mut self.current;
-        assert_eq!(*name, full, "the current file is the one that is full");
+        assert_eq!(*name, full, "only the current file can be rotated");
         file.set_length(used).map_err(|source| {
             WalError::disk(
                 &self.directory.join(name.to_string()),
-                "ending a full file",
+                "truncating a full file",
                 source,
             )
         })
     }
 
-    /// The file gets its name only when its head is durable, and its lock before its name.
+    /// Locks the file and syncs its head before giving it its final name.
     fn begin(
         &mut self,
         next: SegmentName,
@@ -124,31 +123,31 @@ impl<V: Vfs> Executor<V> {
         spare: Spare,
         prepared: bool,
     ) -> Result<(), WalError> {
-        let made = self.directory.join(spare.name());
-        let named = self.directory.join(next.to_string());
-        let is_there = prepared
+        let temp_path = self.directory.join(spare.name());
+        let final_path = self.directory.join(next.to_string());
+        let spare_exists = prepared
             && self
                 .vfs
-                .exists(&made)
-                .map_err(|source| WalError::disk(&made, "looking for the next file", source))?;
-        let mut file = if is_there {
+                .exists(&temp_path)
+                .map_err(|source| WalError::disk(&temp_path, "looking for the next file", source))?;
+        let mut file = if spare_exists {
             self.vfs
-                .open(&made, OpenMode::ReadWrite)
-                .map_err(|source| WalError::disk(&made, "opening the next file", source))?
+                .open(&temp_path, OpenMode::ReadWrite)
+                .map_err(|source| WalError::disk(&temp_path, "opening the next file", source))?
         } else {
-            create_spare(&self.vfs, &made, self.segment_bytes)?
+            create_spare(&self.vfs, &temp_path, self.segment_bytes)?
         };
         match file.try_lock() {
             Ok(true) => {}
-            Ok(false) => return Err(WalError::Locked { file: made }),
-            Err(source) => return Err(WalError::disk(&made, "locking the next file", source)),
+            Ok(false) => return Err(WalError::Locked { file: temp_path }),
+            Err(source) => return Err(WalError::disk(&temp_path, "locking the next file", source)),
         }
         file.write_through(0, head)
-            .map_err(|source| WalError::disk(&made, "beginning the next file", source))?;
+            .map_err(|source| WalError::disk(&temp_path, "writing the next file's header", source))?;
         self.vfs
-            .rename(&made, &named)
+            .rename(&temp_path, &final_path)
             .and_then(|()| self.vfs.sync_directory(&self.directory))
-            .map_err(|source| WalError::disk(&named, "naming the next file", source))?;
+            .map_err(|source| WalError::disk(&final_path, "renaming the next file", source))?;
         self.current = (next, file);
         self.counts.bytes_written += head.len() as u64;
         self.counts.cuts += 1;
@@ -162,7 +161,7 @@ pub struct BackgroundExecutor<V: Vfs> {
     vfs: V,
     directory: PathBuf,
     segment_bytes: u64,
-    /// The file that was last filled ahead, so that it is opened once.
+    /// Keeps the file open between zero-fill jobs.
     filling: Option<(SegmentName, V::File)>,
 }
 
@@ -176,18 +175,18 @@ impl<V: Vfs> BackgroundExecutor<V> {
         }
     }
 
-    /// Does a job of the background lane; on return its effects are durable.
+    /// Runs a background job. Its effects are durable on return.
     ///
-    /// A full disk is no error: space that is not taken ahead of time is taken when it is needed, and until then somebody
-    /// may free some.
+    /// A full disk is not an error, since preallocation is optional and space may be freed before it is
+    /// needed.
     ///
     /// # Errors
     ///
-    /// When the disk refuses. The job must not be tried again.
+    /// Any other I/O error. The job must not be retried.
     ///
     /// # Panics
     ///
-    /// On a job of the other lane.
+    /// If the job is a foreground job.
     pub fn run(&mut self, job: &Job) -> Result<(), WalError> {
         match &job.work {
             Work::ZeroAhead {
@@ -198,7 +197,7 @@ impl<V: Vfs> BackgroundExecutor<V> {
             Work::Prepare { spare, zeros } => self.prepare(*spare, *zeros),
             Work::Remove { segment } => self.remove(*segment),
             Work::Write { .. } | Work::Cut { .. } => {
-                panic!("a foreground job was given to the background")
+                panic!("background WAL executor received a foreground job")
             }
         }
     }
@@ -249,20 +248,20 @@ impl<V: Vfs> BackgroundExecutor<V> {
     }
 }
 
-/// Takes space ahead of time. Where there is not so much, the file takes what it needs as it grows.
+/// On a full disk, the file simply allocates as it grows.
 pub(super) fn reserve(file: &mut impl VfsFile, bytes: u64) -> std::io::Result<()> {
     unless_full(file.reserve(bytes))
 }
 
-fn unless_full(done: std::io::Result<()>) -> std::io::Result<()> {
+fn unless_full(result: std::io::Result<()>) -> std::io::Result<()> {
     use std::io::ErrorKind::{QuotaExceeded, StorageFull};
-    match done {
+    match result {
         Err(error) if matches!(error.kind(), StorageFull | QuotaExceeded) => Ok(()),
-        done => done,
+        result => result,
     }
 }
 
-/// Creates a file that is to become a log file, with its space taken; a left-over is replaced.
+/// Replaces any leftover file at `path`.
 pub(super) fn create_spare<V: Vfs>(
     vfs: &V,
     path: &Path,
@@ -279,15 +278,15 @@ pub(super) fn create_spare<V: Vfs>(
     create().map_err(|source| WalError::disk(path, "preparing the next file", source))
 }
 
-/// Fills a part of a file, or as much of it as there is space for: what is missing reads as zeros, too.
+/// Stops silently on a full disk, since the unwritten part reads as zeros anyway.
 fn write_zeros(file: &mut impl VfsFile, offset: u64, length: u64) -> std::io::Result<()> {
     let end = offset + length;
     let mut at = offset;
     let mut fill = || -> std::io::Result<()> {
         while at < end {
-            let piece = (end - at).min(ZEROS.len() as u64) as usize;
-            file.write_at(at, &ZEROS[..piece])?;
-            at += piece as u64;
+            let chunk = (end - at).min(ZEROS.len() as u64) as usize;
+            file.write_at(at, &ZEROS[..chunk])?;
+            at += chunk as u64;
         }
         Ok(())
     };

@@ -1,7 +1,7 @@
-//! Frames and records: the bytes of a log file. The layout is in `docs/formats/wal.md`.
+//! Encoding and decoding of WAL frames and records; see `docs/formats/wal.md`.
 //!
-//! Writing goes by hand straight into the buffer of the group, because every put passes here.
-//! Reading trusts nothing: a frame is what its length field, its padding and its record agree on.
+//! Records are hand-encoded directly into the group's buffer, because this is on the path of every put. The
+//! decoder accepts a frame only if its length field, padding and record agree.
 
 use bytes::BufMut;
 use kvorum_proto::etcdserverpb;
@@ -23,7 +23,6 @@ const TAG_KIND: u8 = 1 << 3;
 const TAG_CRC: u8 = 2 << 3;
 const TAG_DATA: u8 = 3 << 3 | 2;
 
-/// What a record is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Metadata = 1,
@@ -47,7 +46,7 @@ impl Kind {
     }
 }
 
-/// Whose log this is.
+/// Identifies the member and cluster that a WAL belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Metadata {
     /// The member that writes it.
@@ -64,7 +63,7 @@ pub(super) struct Encoder {
 }
 
 impl Encoder {
-    /// Goes on after a record with this checksum; 0 at the start of a log.
+    /// `crc` is the previous record's checksum; 0 for a new WAL.
     pub(super) fn new(crc: u32) -> Self {
         Self {
             bytes: Vec::new(),
@@ -81,18 +80,18 @@ impl Encoder {
         self.crc
     }
 
-    /// Hands out what was gathered; the checksum stays.
+    /// Empties the buffer but keeps the running checksum.
     pub(super) fn take_bytes(&mut self) -> Vec<u8> {
         self.replace_bytes(Vec::new())
     }
 
-    /// The same; goes on in this memory, which must be empty.
-    pub(super) fn replace_bytes(&mut self, memory: Vec<u8>) -> Vec<u8> {
-        debug_assert!(memory.is_empty(), "a group begins empty");
-        std::mem::replace(&mut self.bytes, memory)
+    /// Like `take_bytes`, but continues in `buffer`, which must be empty.
+    pub(super) fn replace_bytes(&mut self, buffer: Vec<u8>) -> Vec<u8> {
+        debug_assert!(buffer.is_empty(), "replacement buffer must be empty");
+        std::mem::replace(&mut self.bytes, buffer)
     }
 
-    /// A record that repeats the running checksum. It begins every file and every group.
+    /// Every file and every group starts with this record, which repeats the running checksum.
     pub(super) fn checksum(&mut self) {
         self.record(Kind::Crc, &[]);
     }
@@ -106,7 +105,7 @@ impl Encoder {
 
     pub(super) fn entry(&mut self, entry: &Entry) {
         let mut head = Small::new();
-        // Negative numbers are sign-extended on the wire; no entry type is one.
+        // Protobuf sign-extends negative enum values, although no entry type is negative.
         head.field(1, i64::from(entry.r#type.unwrap_or(0)) as u64);
         head.field(2, entry.term.unwrap_or(0));
         head.field(3, entry.index.unwrap_or(0));
@@ -129,7 +128,7 @@ impl Encoder {
     }
 
     pub(super) fn snapshot(&mut self, snapshot: &Snapshot) {
-        // Rare, so it may take the general way; the scalars are written even when zero.
+        // Rare enough for the generic encoder. Index and term are written even if zero.
         let whole = Snapshot {
             index: Some(snapshot.index.unwrap_or(0)),
             term: Some(snapshot.term.unwrap_or(0)),
@@ -138,7 +137,7 @@ impl Encoder {
         self.record(Kind::Snapshot, &[&whole.encode_to_vec()]);
     }
 
-    /// One frame whose data is these parts in a row.
+    /// Writes one frame whose data is the concatenation of `parts`.
     fn record(&mut self, kind: Kind, parts: &[&[u8]]) {
         let mut data_bytes = 0;
         for part in parts {
@@ -167,9 +166,9 @@ impl Encoder {
     }
 }
 
-/// The few bytes before the data of a record or an entry, without an allocation.
+/// Encodes the protobuf fields that precede a payload, without allocating.
 struct Small {
-    /// Four fields of a tag and ten bytes each are the most that is ever put here.
+    /// Enough for four varint fields.
     bytes: [u8; 48],
     length: usize,
 }
@@ -215,20 +214,20 @@ fn length_field(size: usize) -> u64 {
     size as u64 | flag << SIZE_BITS
 }
 
-/// Size of the record, by a length field that is not zero; `None` when it cannot be one.
+/// Returns the record size, or `None` if the field is invalid.
 pub(super) fn record_size(field: u64) -> Option<usize> {
     let size = usize::try_from(field & ((1 << SIZE_BITS) - 1)).ok()?;
     (size != 0 && length_field(size) == field).then_some(size)
 }
 
-/// Bytes of the whole frame around a record of this size.
+/// Includes the length field and padding.
 pub(super) fn frame_bytes(size: usize) -> usize {
     LENGTH_BYTES
         .saturating_add(size)
         .saturating_add(padding(size))
 }
 
-/// A record as it stands in a file.
+/// A record whose data is not decoded yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Record<'a> {
     pub(super) kind: Kind,
@@ -237,14 +236,12 @@ pub(super) struct Record<'a> {
     pub(super) data: &'a [u8],
 }
 
-/// What stands at one offset of a file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Next<'a> {
-    /// A well-formed frame. Its checksum was not looked at.
+    /// A well-formed frame. Its checksum has not been verified.
     Record { record: Record<'a>, end: usize },
     /// A length field of zero, or the end of the file.
     End,
-    /// Neither.
     Damaged(Damage),
 }
 
@@ -286,14 +283,13 @@ pub(super) fn read(file: &[u8], offset: usize) -> Next<'_> {
     }
 }
 
-/// Reads a record of `size` bytes of which `bytes` are there. `None`: more bytes are needed.
+/// Parses a record of `size` bytes from a prefix of it. Returns `None` if the prefix is valid but incomplete.
 ///
-/// Only the data may be cut short without being noticed as damage, so a torn record can be told
-/// from one whose length field lies.
+/// This distinguishes a torn record from one with a corrupt length field.
 ///
 /// # Errors
 ///
-/// The bytes that are there cannot begin a record of that size.
+/// If `bytes` cannot be the start of a record of that size.
 pub(super) fn read_record(bytes: &[u8], size: usize) -> Result<Option<Record<'_>>, Damage> {
     let mut cursor = Cursor { bytes, at: 0, size };
     let Some(TAG_KIND) = cursor.byte()? else {
@@ -344,7 +340,7 @@ pub(super) fn read_record(bytes: &[u8], size: usize) -> Result<Option<Record<'_>
     Ok((bytes.len() == size).then_some(Record { kind, crc, data }))
 }
 
-/// Reads the first fields of a record of `size` bytes of which `bytes` are there.
+/// Reads from `bytes`, which is a prefix of a record of `size` bytes.
 struct Cursor<'a> {
     bytes: &'a [u8],
     at: usize,
@@ -352,7 +348,7 @@ struct Cursor<'a> {
 }
 
 impl Cursor<'_> {
-    /// The next byte; `None` when the record has it but it is not there.
+    /// Returns `None` past the prefix, and an error past the record.
     fn byte(&mut self) -> Result<Option<u8>, Damage> {
         if self.at >= self.size {
             return Err(Damage::Record);
@@ -377,10 +373,9 @@ impl Cursor<'_> {
     }
 }
 
-/// Decodes a metadata record's data.
 pub(super) fn metadata(data: &[u8]) -> Result<Metadata, Damage> {
     let message = whole(data, "metadata", |message: &etcdserverpb::Metadata| {
-        // These fields are written even when zero, which the message type does not do.
+        // The WAL includes zero fields, which prost omits.
         let zeros = usize::from(message.node_id == 0) + usize::from(message.cluster_id == 0);
         message.encoded_len() + 2 * zeros
     })?;
@@ -390,28 +385,25 @@ pub(super) fn metadata(data: &[u8]) -> Result<Metadata, Damage> {
     })
 }
 
-/// Decodes an entry; its data is copied, so that it does not keep the file in memory.
+/// Copies the entry's data, so that it does not keep the file's buffer alive.
 pub(super) fn entry(data: &[u8]) -> Result<Entry, Damage> {
     let entry: Entry = whole(data, "entry", Entry::encoded_len)?;
-    // A configuration change always says something: a hard state taken for one does not.
+    // A configuration change always has data. A hard state misread as one does not.
     match (entry.r#type.unwrap_or(0), &entry.data) {
         (0, _) | (1 | 2, Some(_)) => Ok(entry),
         _ => Err(Damage::Message("entry")),
     }
 }
 
-/// Decodes a hard state.
 pub(super) fn state(data: &[u8]) -> Result<HardState, Damage> {
     whole(data, "state", HardState::encoded_len)
 }
 
-/// Decodes a snapshot record's data.
 pub(super) fn snapshot(data: &[u8]) -> Result<Snapshot, Damage> {
     whole(data, "snapshot", Snapshot::encoded_len)
 }
 
-/// Decodes a message that must account for every byte: the kind of a record is not covered by its
-/// checksum, and a field that the message does not know betrays a wrong kind.
+/// The checksum does not cover the record type, so unknown fields indicate a corrupt type.
 fn whole<M: Message + Default>(
     data: &[u8],
     name: &'static str,

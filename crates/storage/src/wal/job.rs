@@ -1,35 +1,34 @@
-//! What the log asks of the disk, as data.
+//! The disk jobs that the WAL emits.
 
 use super::segment::{SegmentName, Spare};
 
-/// One job's name; never used twice by one log.
+/// Identifies a job. Unique within one open WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct JobId(pub u64);
 
-/// Where a job is run. At most one job of each lane is handed out at a time.
+/// The executor that runs a job. Each lane has at most one job in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
-    /// Somebody waits for it: run by [`super::Executor`].
+    /// On the write path; run by [`super::Executor`].
     Foreground,
-    /// Nobody waits for it, and it may be slow: run by [`super::BackgroundExecutor`].
+    /// Maintenance that may be slow; run by [`super::BackgroundExecutor`].
     Background,
 }
 
-/// A piece of work for the disk. When it is done the shell says so with [`super::Log::done`];
-/// when it fails the process stops.
+/// A disk job. The shell reports completion with [`super::Log::done`], and stops the process on failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Job {
-    /// What to pass to [`super::Log::done`].
+    /// The ID to pass to [`super::Log::done`].
     pub id: JobId,
-    /// What to do.
+    /// The operation to perform.
     pub work: Work,
 }
 
-/// A write of at most this many bytes takes the disk hardly longer than an empty one: two waits for it are most of either.
+/// Up to this size, a write's duration is dominated by disk latency.
 const SMALL_WRITE_BYTES: usize = 112 << 10;
 
 impl Job {
-    /// Whether this is a group so small that it is mostly waiting for the disk.
+    /// Whether this is a write whose duration is dominated by disk latency.
     #[must_use]
     pub fn is_small_write(&self) -> bool {
         matches!(&self.work, Work::Write { bytes, .. } if bytes.len() <= SMALL_WRITE_BYTES)
@@ -45,7 +44,7 @@ impl Job {
     }
 }
 
-/// The kinds of work. Offsets and lengths are bytes.
+/// A WAL file operation. Offsets and lengths are in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Work {
     /// Write one group and make it durable.
@@ -57,19 +56,19 @@ pub enum Work {
         /// The group.
         bytes: Vec<u8>,
     },
-    /// End the current file and begin the next.
+    /// Truncate the current file and start the next.
     Cut {
         /// The file that is full.
         full: SegmentName,
-        /// Its used length, to which it is cut.
+        /// The length to truncate it to.
         used: u64,
         /// The name of the next file.
         next: SegmentName,
         /// The first records of the next file.
         head: Vec<u8>,
-        /// The name under which the next file is made.
+        /// The next file's temporary name.
         spare: Spare,
-        /// Whether [`Work::Prepare`] has made it already.
+        /// Whether [`Work::Prepare`] has already created it.
         prepared: bool,
     },
     /// Fill the current file with zeros ahead of the groups.
@@ -78,17 +77,17 @@ pub enum Work {
         segment: SegmentName,
         /// Where the zeros begin; nothing else is written there before this job is done.
         offset: u64,
-        /// How many.
+        /// Number of zero bytes.
         length: u64,
     },
-    /// Make a file ready to become the next one.
+    /// Create and preallocate the next file.
     Prepare {
-        /// The name under which it is made.
+        /// Its temporary name.
         spare: Spare,
         /// How many bytes are filled with zeros.
         zeros: u64,
     },
-    /// Remove the oldest file, for good when done.
+    /// Durably remove the oldest file.
     Remove {
         /// That file.
         segment: SegmentName,

@@ -1,35 +1,30 @@
-//! The log as a plain machine: what is written where and in which order.
+//! The WAL state machine: decides what is written where, and in which order.
 //!
-//! # Theory
+//! # Design
 //!
-//! An append is encoded at once into the *group* that is being gathered. When no foreground job is
-//! in flight and the group has something to make durable, it is sealed: the whole group becomes
-//! one write and one sync, and the next group begins. So the disk always has one group in hand,
-//! and appends that arrive meanwhile share the next one.
+//! Appends are encoded immediately into the current *group*. When no foreground job is in flight and the
+//! group needs a sync, it is *sealed* and becomes one durable write. Appends that arrive meanwhile form the
+//! next group (group commit).
 //!
-//! Every group begins with a checksum record. Readers of the format take that record anywhere; for
-//! us it is the proof, after a crash, that everything before it had been durable (see
-//! the module `tear`).
+//! Every group starts with a checksum record, which etcd accepts anywhere. After a crash it proves that
+//! everything before it was durable (see `torn_tail`).
 //!
-//! An append that has nothing to make durable (only the commit index moved) waits in the group for
-//! company: it reaches the disk with the next write. Writing it alone and unsynced would leave
-//! bytes at risk *before* bytes that are later made durable.
+//! An append that only moves the commit index is batched with the next write. Writing it unsynced could leave
+//! a hole *before* bytes that later become durable.
 //!
-//! When a group ends at or beyond the segment size, a cut follows its write: the first records of
-//! the next file are encoded as the group is sealed, so that the running checksum stays one chain.
+//! When a group reaches the file size limit, a rotation follows its write. The next file's head is encoded
+//! when the group is sealed, to keep the checksum chain intact.
 //!
-//! The background fills zeros ahead of the groups, makes the next file ready and removes old files. Zeros ahead save a
-//! small group the disk's own bookkeeping of new bytes, which takes longer than the group. For large groups they would
-//! be the same bytes written twice, so none are written while groups are large.
+//! Background jobs zero-fill ahead of the writes, prepare the next file and remove old files. Zero-filling
+//! avoids a file system metadata update, which takes longer than a small write. It is skipped while groups
+//! are large, because it would double the bytes written.
 //!
 //! # Invariants
 //!
 //! - Each lane has at most one job in flight.
-//! - Tickets ascend, and `Persisted(n)` comes after every job that holds an append up to `n` that
-//!   had something to make durable.
-//! - No group is written over bytes that a zero-fill in flight may still touch, and no zero-fill
-//!   begins before the end of what has been sealed.
-//! - Files are removed oldest first, one at a time, and never the current one.
+//! - Tickets ascend, and `Persisted(n)` follows the writes of all appends up to `n` that needed a sync.
+//! - No group overlaps a zero-fill in flight, and no zero-fill starts before the end of the sealed data.
+//! - Files are removed one at a time, oldest first. The current file is never removed.
 
 use std::collections::VecDeque;
 
@@ -42,50 +37,46 @@ use super::job::{Job, JobId, Lane, Work};
 use super::segment::{SegmentName, Spare};
 use super::{Options, USED_PART};
 
-/// Most bytes that one zero-fill job writes, so that a group that has caught up waits for little.
+/// Maximum size of one zero-fill job, which bounds the wait of a write that catches up with it.
 const ZERO_STEP_BYTES: u64 = 1 << 20;
-/// While groups have usually more bytes than this, no zeros are written ahead of them.
+/// Zero-filling pauses while the average group is larger than this.
 const ZERO_GROUP_BYTES_MAX: usize = 128 << 10;
-/// One group in so many makes what is usual.
+/// Smoothing factor for the moving average of group sizes.
 const USUAL_GROUPS: usize = 8;
-/// Memory of a written group is used again while it is not larger than so many usual groups, and than
+/// A write buffer is reused if its capacity is at most this many average groups, and at most
 /// [`SPARE_BYTES_MAX`].
 const SPARE_GROUPS_MAX: usize = 8;
 /// See [`SPARE_GROUPS_MAX`].
 const SPARE_BYTES_MAX: usize = 32 << 20;
-/// Commit indexes wait for the next group up to this many bytes, then they are written alone.
+/// Buffered commit index updates force a write at this size.
 const WAITING_BYTES_MAX: usize = 64 << 10;
 
-/// Orders appends; each is greater than the one before.
+/// The sequence number of an append.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ticket(pub u64);
 
-/// Something to be logged.
+/// Entries and a hard state to append to the WAL.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Append {
-    /// Comes back in [`Output::Persisted`].
+    /// Reported in [`Output::Persisted`].
     pub ticket: Ticket,
     /// The hard state, if it changed.
     pub hard_state: Option<HardState>,
-    /// Entries in ascending order without a gap. The first may lie at or below the last index in
-    /// the log: then it and those behind it replace the tail.
+    /// Consecutive entries. If the first is at or below the last index, they replace the log's tail.
     pub entries: Vec<Entry>,
-    /// Whether raft asks for durability. Entries, a new term and a new vote are made durable in
-    /// any case.
+    /// Whether Raft requires a sync. Entries, a new term and a new vote are always synced.
     pub must_sync: bool,
 }
 
-/// What the log wants done or has to say.
+/// An output of the WAL state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     /// Run this on the executor of its lane, then call [`Log::done`].
     Job(Job),
-    /// Every append up to this ticket is durable; of an append that only moved the commit index,
-    /// that everything before it is.
+    /// All appends up to this ticket are durable, except for updates of only the commit index.
     Persisted(Ticket),
 }
 
-/// Where a log stands when it is opened.
 #[derive(Debug)]
 pub(super) struct Position {
     pub(super) metadata: Metadata,
@@ -99,14 +90,12 @@ pub(super) struct Position {
     pub(super) hard_state: HardState,
 }
 
-/// The foreground job in flight.
 #[derive(Debug)]
 enum Flight {
     Write { id: JobId, ticket: Option<Ticket> },
     Cut { id: JobId },
 }
 
-/// The file that is made ready to be the next.
 #[derive(Debug, PartialEq, Eq)]
 enum Next {
     None,
@@ -120,31 +109,29 @@ pub struct Log {
     options: Options,
     metadata: Metadata,
     segments: VecDeque<SegmentName>,
-    /// End of what has been sealed for the current file.
+    /// End of the sealed data in the current file.
     offset: u64,
-    /// The current file is filled (by zeros or groups) up to here; at least `offset` unless a cut
-    /// is under way.
+    /// The current file is filled with zeros or groups up to here. At least `offset`.
     filled: u64,
     last_index: LogIndex,
     hard_state: HardState,
     released: LogIndex,
-    /// The disk has little room: nothing is kept that is not needed.
     is_short: bool,
 
-    /// The group being gathered. Empty, or begins with a checksum record.
+    /// The current group. Either empty or starts with a checksum record.
     group: Encoder,
     group_ticket: Option<Ticket>,
     group_must_sync: bool,
     last_ticket: Option<Ticket>,
-    /// Bytes of a group, as a moving average.
+    /// Moving average.
     group_bytes_usual: usize,
-    /// Memory for the next group, empty.
+    /// An empty buffer for the next group.
     spare: Vec<u8>,
 
     foreground: Option<Flight>,
-    /// The work that follows the write in flight.
+    /// Runs after the write in flight.
     cut: Option<Work>,
-    /// A sealed group that waits for a zero-fill to get out of its way.
+    /// A sealed group that is waiting for an overlapping zero-fill.
     sealed: Option<(Work, Option<Ticket>)>,
     background: Option<(JobId, Work)>,
     next: Next,
@@ -186,7 +173,7 @@ impl Log {
     ///
     /// # Panics
     ///
-    /// When tickets do not ascend or an index is left out: the caller is broken.
+    /// If tickets do not ascend or an index is skipped.
     pub fn append(&mut self, append: Append) {
         let Append {
             ticket,
@@ -218,15 +205,14 @@ impl Log {
         self.finish_append(ticket, must_sync);
     }
 
-    /// Logs that a snapshot of the state at an index is durable, so that replay may start there.
+    /// Records that the state at an index is durable elsewhere, so replay may start there.
     ///
-    /// A snapshot sent by the leader may lie beyond the log: then `hard_state` brings the commit
-    /// index that reaches it. It is written behind the snapshot, because replay passes over a
-    /// snapshot that is not committed and so opens every prefix of the two.
+    /// A snapshot from the leader may be beyond the log, in which case `hard_state` must commit it. The hard
+    /// state is written second: replay ignores an uncommitted snapshot, so a crash in between is safe.
     ///
     /// # Panics
     ///
-    /// When tickets do not ascend, or the snapshot lies beyond the commit index.
+    /// If tickets do not ascend or the snapshot is not committed.
     pub fn append_snapshot(
         &mut self,
         ticket: Ticket,
@@ -238,12 +224,12 @@ impl Log {
         self.snapshot(ticket, snapshot, hard_state);
     }
 
-    /// Logs a snapshot that the leader sent in the place of its log: the log begins anew behind it,
-    /// whatever stood there. See [`append_snapshot`](Self::append_snapshot).
+    /// Records a snapshot from the leader, which replaces the whole log. See
+    /// [`append_snapshot`](Self::append_snapshot).
     ///
     /// # Panics
     ///
-    /// When tickets do not ascend, or the snapshot lies beyond the commit index.
+    /// If tickets do not ascend or the snapshot is not committed.
     pub fn append_received_snapshot(
         &mut self,
         ticket: Ticket,
@@ -262,14 +248,13 @@ impl Log {
         }
         assert!(
             snapshot.index.unwrap_or(0) <= self.hard_state.commit.unwrap_or(0),
-            "a snapshot holds only what is committed"
+            "snapshot index must not exceed the commit index"
         );
         self.finish_append(ticket, true);
     }
 
-    /// Entries up to this index are no longer needed, because a snapshot record of this index or a
-    /// later one is durable. Files that hold nothing else are removed, but never below the number
-    /// that [`Options::max_wals`] keeps.
+    /// Allows removing files that hold only entries up to `index`, subject to [`Options::max_wals`]. A
+    /// snapshot record at or after `index` must be durable.
     ///
     /// Source: etcd v3.7.1, `server/storage/wal/wal.go`, `ReleaseLockTo`.
     pub fn release(&mut self, index: LogIndex) {
@@ -277,19 +262,19 @@ impl Log {
         self.advance();
     }
 
-    /// While the disk is short of room, no files are kept beyond those that a start needs.
-    pub fn set_short(&mut self, is_short: bool) {
-        self.is_short = is_short;
+    /// While disk space is low, only the files needed for recovery are kept.
+    pub fn set_short(&mut self, is_low: bool) {
+        self.is_short = is_low;
         self.advance();
     }
 
-    /// Writes what still waits in memory for company, before the process ends.
+    /// Forces a write of buffered commit index updates, for shutdown.
     pub fn flush(&mut self) {
         self.group_must_sync |= self.group.length() > 0;
         self.advance();
     }
 
-    /// The disk has done this job.
+    /// Reports that a job has completed.
     ///
     /// # Panics
     ///
@@ -311,8 +296,8 @@ impl Log {
         self.advance();
     }
 
-    /// Gives back the memory of a job that is done. A group of large values is larger than what an allocator keeps,
-    /// and new memory costs the system more than the copy that goes into it.
+    /// Takes back a finished job's buffer. Allocators return large buffers to the kernel, and faulting in new
+    /// pages costs more than filling them.
     pub fn reuse(&mut self, job: Job) {
         let Work::Write { mut bytes, .. } = job.work else {
             return;
@@ -326,18 +311,18 @@ impl Log {
         }
     }
 
-    /// The next thing to do or to tell, in order.
+    /// Returns the oldest queued output.
     pub fn take_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
-    /// Bytes gathered for the next write: the caller slows down its appends by them.
+    /// Bytes buffered for the next write. Callers use this for backpressure.
     #[must_use]
     pub fn waiting_bytes(&self) -> usize {
         self.group.length()
     }
 
-    /// Whether no foreground job is in flight or wanted.
+    /// Whether no foreground job is in flight or pending.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.foreground.is_none()
@@ -346,28 +331,28 @@ impl Log {
             && !self.group_must_sync
     }
 
-    /// The last index in the log; that of the snapshot it starts with when there is no entry.
+    /// The last entry's index, or the snapshot's if there are no entries.
     #[must_use]
     pub fn last_index(&self) -> LogIndex {
         self.last_index
     }
 
-    /// Checks the invariants that a state can show.
+    /// Checks the invariants.
     ///
     /// # Panics
     ///
-    /// When one is broken.
+    /// If one is violated.
     pub fn check_invariants(&self) {
         assert!(!self.segments.is_empty(), "there is a current file");
         assert!(
             self.filled >= self.offset,
-            "what is sealed counts as filled"
+            "filled range must cover the sealed data"
         );
         assert!(self.offset.is_multiple_of(8), "groups are whole frames");
         let mut files = self.segments.iter().zip(self.segments.iter().skip(1));
         assert!(
             files.all(|(a, b)| a.sequence + 1 == b.sequence),
-            "files follow one another"
+            "file sequence numbers must be consecutive"
         );
         assert!(
             self.group_ticket <= self.last_ticket,
@@ -404,7 +389,7 @@ impl Log {
         self.advance();
     }
 
-    /// A group is durable, or there was none: what needed nothing else is told too.
+    /// Reports the ticket just written, or a later one whose append needs no sync.
     fn persisted(&mut self, written: Option<Ticket>) {
         let waiting = if self.group_must_sync {
             None
@@ -416,7 +401,7 @@ impl Log {
         }
     }
 
-    /// Term and vote are promises to others and must be durable; the commit index is not.
+    /// Term and vote must be durable; the commit index need not be.
     ///
     /// Source: raft v3.7 line, `node.go`, `MustSync`.
     fn hard_state_needs_sync(&self, state: &HardState) -> bool {
@@ -431,7 +416,6 @@ impl Log {
             .expect("a log has at least its current file")
     }
 
-    /// Hands out whatever can be started now.
     fn advance(&mut self) {
         self.advance_foreground();
         self.advance_background();
@@ -451,18 +435,18 @@ impl Log {
             }
             let id = self.hand_out(write);
             self.foreground = Some(Flight::Write { id, ticket });
-        } else if let Some(cut) = self.cut.take() {
-            if self.zero_fill_in_the_way(&cut) {
-                self.cut = Some(cut);
+        } else if let Some(rotation) = self.cut.take() {
+            if self.zero_fill_in_the_way(&rotation) {
+                self.cut = Some(rotation);
                 return;
             }
-            let cut = self.with_spare(cut);
-            let id = self.hand_out(cut);
+            let rotation = self.with_spare(rotation);
+            let id = self.hand_out(rotation);
             self.foreground = Some(Flight::Cut { id });
         }
     }
 
-    /// Ends the group: it becomes a write, and perhaps a cut behind it.
+    /// Turns the group into a write, followed by a rotation if it fills the file.
     fn seal(&mut self) {
         let segment = self.current();
         let offset = self.offset;
@@ -497,7 +481,7 @@ impl Log {
         if !is_empty(&self.hard_state) {
             self.group.state(&self.hard_state);
         }
-        // The last record of a file's head says that the file is one of ours: see `tear`.
+        // Marks the file as one whose groups start with a checksum record; see `torn_tail`.
         self.group.checksum();
         let head = self.group.take_bytes();
         let used = self.offset;
@@ -515,17 +499,17 @@ impl Log {
         });
     }
 
-    /// Decides, now that the cut starts, which file becomes the next.
-    fn with_spare(&mut self, cut: Work) -> Work {
+    /// Uses the prepared file if it is ready, and otherwise a temporary name that is free.
+    fn with_spare(&mut self, rotation: Work) -> Work {
         let Work::Cut {
             full,
             used,
             next,
             head,
             ..
-        } = cut
+        } = rotation
         else {
-            return cut;
+            return rotation;
         };
         let (spare, prepared) = match self.next {
             Next::Ready(spare) => {
@@ -546,7 +530,6 @@ impl Log {
         }
     }
 
-    /// Whether the background is still filling bytes that this work writes or cuts off.
     fn zero_fill_in_the_way(&self, work: &Work) -> bool {
         let Some((
             _,
@@ -596,11 +579,11 @@ impl Log {
     }
 
     fn zero_ahead(&self) -> Option<Work> {
-        let cutting = self.cut.is_some() || matches!(self.foreground, Some(Flight::Cut { .. }));
+        let is_rotating = self.cut.is_some() || matches!(self.foreground, Some(Flight::Cut { .. }));
         let ahead = self.options.ahead_bytes;
         let wanted = self.options.segment_bytes.min(self.offset + ahead);
         let enough = self.filled - self.offset >= ahead.div_ceil(2) || self.filled >= wanted;
-        if cutting || enough || self.group_bytes_usual > ZERO_GROUP_BYTES_MAX {
+        if is_rotating || enough || self.group_bytes_usual > ZERO_GROUP_BYTES_MAX {
             return None;
         }
         let length = ZERO_STEP_BYTES.min(wanted - self.filled);
@@ -611,18 +594,18 @@ impl Log {
         })
     }
 
-    /// The next file is made long before it is needed, but not for a log that has hardly begun.
+    /// Prepares the next file early, but not for a nearly empty WAL.
     fn prepare(&self) -> Option<Work> {
         let zeros = self.zeros_of_spare();
         let is_wanted = self.offset >= self.options.segment_bytes / USED_PART;
-        let is_cutting = self.cut.is_some() || self.foreground_cut().is_some();
-        (is_wanted && self.next == Next::None && !is_cutting).then_some(Work::Prepare {
+        let is_rotating = self.cut.is_some() || self.foreground_cut().is_some();
+        (is_wanted && self.next == Next::None && !is_rotating).then_some(Work::Prepare {
             spare: Spare::Zero,
             zeros,
         })
     }
 
-    /// The file name that a cut in flight uses must not be prepared anew beside it.
+    /// No file may be prepared meanwhile, because the rotation may use the same temporary name.
     fn foreground_cut(&self) -> Option<JobId> {
         match self.foreground {
             Some(Flight::Cut { id }) => Some(id),
@@ -641,11 +624,11 @@ impl Log {
             self.options.max_wals
         };
         let (oldest, second) = (self.segments.front()?, self.segments.get(1)?);
-        // The snapshot record that lets go of an index was written after the entry of that index.
-        // So the second file or a later one holds it, and replay still finds where to start.
-        let needless = second.first_index <= self.released;
+        // The snapshot record that released an index follows that index's entry. It is therefore in the
+        // second file or later, and replay still finds it.
+        let is_obsolete = second.first_index <= self.released;
         let busy = self.cut.is_some() || self.foreground_cut().is_some();
-        (keep != 0 && self.segments.len() > keep && needless && !busy)
+        (keep != 0 && self.segments.len() > keep && is_obsolete && !busy)
             .then_some(Work::Remove { segment: *oldest })
     }
 
@@ -659,7 +642,7 @@ impl Log {
     }
 }
 
-/// Raft never set anything in it: etcd does not write such a state.
+/// etcd does not write an all-zero hard state.
 fn is_empty(state: &HardState) -> bool {
     [state.term, state.vote, state.commit]
         .iter()

@@ -1,25 +1,21 @@
-//! The write-ahead log, in etcd's format: what raft must remember, made durable before anybody is
-//! told of it.
+//! The write-ahead log (WAL), in etcd's format. Makes Raft's state durable before it is acknowledged.
 //!
-//! # Theory
+//! # Design
 //!
-//! The log is a chain of records over files that follow one another. A record is metadata (whose
-//! log this is), an entry, a hard state, a snapshot (the state at this index is safe elsewhere) or
-//! a checksum. Every record carries the checksum of all data before it, so a record that was lost,
-//! moved or changed is noticed at the next. The bytes are described in `docs/formats/wal.md`.
+//! The WAL is a chain of records across consecutive files. A record holds metadata, an entry, a hard state, a
+//! snapshot marker or a checksum. Each carries the running checksum of all data so far, so lost, moved or
+//! changed records are detected. See `docs/formats/wal.md`.
 //!
-//! [`Log`] decides and never touches a disk: it turns appends into [`Job`]s and job completions
-//! into [`Output::Persisted`]. [`Executor`] and [`BackgroundExecutor`] do the jobs. [`open`] reads
-//! the log back, repairs a torn tail and refuses damage.
+//! [`Log`] does no I/O: it turns appends into [`Job`]s, and completed jobs into [`Output::Persisted`].
+//! [`Executor`] and [`BackgroundExecutor`] run the jobs. [`open`] replays the WAL, repairs a torn tail and
+//! rejects corruption.
 //!
 //! # Invariants
 //!
-//! - A ticket is reported only after everything appended up to it that asked for durability is
-//!   durable; reopening after a crash gives every entry of it back.
-//! - Reopening never gives back an entry that was not appended. Entries that were appended but not
-//!   reported may be there.
-//! - Only bytes that no report can have covered are ever cut. All other damage is refused with file
-//!   and offset, and leaves the files as they are.
+//! - A ticket is reported only once all appends up to it that need a sync are durable.
+//! - Recovery returns every reported entry, may return unreported ones, and never invents one.
+//! - Only bytes that cannot have been reported are truncated. Any other damage is an error with file and
+//!   offset, and the files are left unchanged.
 
 mod error;
 mod executor;
@@ -50,33 +46,33 @@ use log::Position;
 use replay::Replay;
 use segment::{BROKEN_SUFFIX, NEW_DIRECTORY_SUFFIX};
 
-/// Size at which a file is ended and the next begun, as in etcd.
+/// File size at which the WAL rotates, as in etcd.
 ///
 /// Source: etcd v3.7.1, `server/storage/wal/wal.go`, `SegmentSizeBytes`.
 pub const WAL_FILE_BYTES: u64 = 64_000_000;
-/// On a small disk, a file takes at most one part in so many, to leave space for the state.
+/// A file takes at most the disk size divided by this, to leave space for segments.
 const WAL_FILE_DISK_PART: u64 = 16;
-/// Files are no smaller than this on any disk, in bytes.
+/// Minimum file size, even on a small disk.
 const WAL_FILE_BYTES_MIN: u64 = 1 << 20;
-/// Space taken for a file that is hardly used, in bytes; see [`allocated_bytes`].
+/// Space preallocated for a nearly empty file; see [`allocated_bytes`].
 const FIRST_BYTES: u64 = 8 << 20;
-/// A file is in use, and the next one is made, when this part of it is full.
+/// At 1/this of its size limit, a file is fully preallocated and the next one is prepared.
 const USED_PART: u64 = 4;
-/// How far the current file is filled with zeros ahead of the groups.
+/// Default distance to zero-fill ahead of the writes.
 pub const AHEAD_BYTES: u64 = 4 << 20;
-/// Files kept when they are no longer needed.
+/// Default number of files to retain.
 ///
 /// Source: etcd v3.7.1, `server/embed/config.go`, `DefaultMaxWALs`.
 pub const MAX_WALS: usize = 5;
 
-/// How a log is laid out on disk. How it is made durable is the matter of the [`Vfs`].
+/// File size and retention settings. The [`Vfs`] determines how writes are synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// A file is ended after the group that reaches this size, in bytes.
+    /// The WAL rotates after the group that reaches this size.
     pub segment_bytes: u64,
-    /// How far zeros are written ahead of the groups, in bytes; 0 turns it off.
+    /// Distance to zero-fill ahead of the writes; 0 disables it.
     pub ahead_bytes: u64,
-    /// How many files stay when they are no longer needed; 0 keeps all.
+    /// Number of files to retain even if they are not needed; 0 keeps all.
     pub max_wals: usize,
 }
 
@@ -91,10 +87,9 @@ impl Default for Options {
 }
 
 impl Options {
-    /// The same for the disk of this directory. On a small one files are smaller, and no more of them stay than a start
-    /// needs and one, unless all are to stay.
+    /// On a small disk, uses smaller files and retains at most two, unless retention is unlimited.
     fn on_disk_of(self, vfs: &impl Vfs, directory: &Path) -> Self {
-        // A disk that cannot tell is not small.
+        // Assume a large disk if its size is unknown.
         let total_bytes = vfs
             .space(directory)
             .map_or(u64::MAX, |disk| disk.total_bytes);
@@ -114,45 +109,45 @@ impl Options {
     }
 }
 
-/// What a log remembered.
+/// The Raft state recovered from a WAL.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Recovered {
-    /// Whose log it is.
+    /// The member and cluster.
     pub metadata: Metadata,
     /// The last hard state; all zero in a new log.
     pub hard_state: HardState,
-    /// The newest snapshot that is committed. Index and term are 0 when the log tells all.
+    /// The newest committed snapshot. Index and term are 0 if the log is complete.
     pub snapshot: Snapshot,
-    /// The entries behind the snapshot, without a gap.
+    /// The consecutive entries after the snapshot.
     pub entries: Vec<Entry>,
 }
 
-/// A torn tail that was cut while opening. Nothing that was reported durable was in it.
+/// A torn tail that was truncated on open. It held nothing that was reported durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repair {
-    /// The file that was cut.
+    /// The truncated file.
     pub file: PathBuf,
-    /// Where it ends now, in bytes.
+    /// Its new length.
     pub offset: u64,
-    /// How many bytes that were not zero at the end are gone.
+    /// Bytes removed, excluding trailing zeros.
     pub bytes_cut: u64,
-    /// The copy made before.
+    /// A backup of the file from before the repair.
     pub copy: PathBuf,
-    /// What stood at the offset.
+    /// The damage found at `offset`.
     pub damage: Damage,
 }
 
-/// An open log.
+/// The parts of an open WAL.
 pub struct Opened<V: Vfs> {
-    /// What it remembered.
+    /// The recovered state.
     pub recovered: Recovered,
-    /// The tail that had to be cut, for the operator to know.
+    /// Set if a torn tail was truncated, so that the caller can log it.
     pub repair: Option<Repair>,
-    /// Decides what is written.
+    /// The state machine.
     pub log: Log,
-    /// Writes it; holds the lock.
+    /// Runs foreground jobs and holds the file lock.
     pub executor: Executor<V>,
-    /// Does what may take its time.
+    /// Runs background jobs.
     pub background: BackgroundExecutor<V>,
 }
 
@@ -169,14 +164,15 @@ pub fn exists(vfs: &impl Vfs, directory: &Path) -> Result<bool, WalError> {
     }
 }
 
-/// Makes a new log. Its directory may exist: a volume may be mounted there, and whatever else lies in it stays.
+/// Creates a WAL. The directory may already exist, for example as a mount point, and other files in it are
+/// kept.
 ///
-/// The first file is made under the name of a spare one, as every later file, and renamed when it is durable. A log
-/// exists once a file has a log file's name, so a crash leaves a whole log or none.
+/// The first file is written under a temporary name and renamed once it is durable, so a crash leaves a
+/// complete WAL or none.
 ///
 /// # Errors
 ///
-/// [`WalError::Exists`], [`WalError::Locked`] when another process is making a log there, [`WalError::DiskFull`],
+/// [`WalError::Exists`], [`WalError::Locked`] when another process is creating a WAL there, [`WalError::DiskFull`],
 /// [`WalError::Disk`].
 pub fn create<V: Vfs>(
     vfs: &V,
@@ -194,7 +190,7 @@ pub fn create<V: Vfs>(
     let allocated = allocated_bytes(0, options.segment_bytes);
     let mut file = executor::create_spare(vfs, &new, allocated)?;
     lock(&mut file, &new)?;
-    // Only whoever holds this lock makes a log here, and another process may have just finished one.
+    // Check under the lock: another process may have just created a WAL.
     if exists(vfs, directory)? {
         return Err(WalError::Exists {
             directory: directory.to_owned(),
@@ -204,17 +200,17 @@ pub fn create<V: Vfs>(
     head.checksum();
     head.metadata(&metadata);
     head.snapshot(&Snapshot::default());
-    // As at the head of every file: it says that the file is one of ours, see `tear`.
+    // Marks the file as one whose groups start with a checksum record; see `torn_tail`.
     head.checksum();
     let crc = head.crc();
     let head = head.take_bytes();
     file.write_through(0, &head)
-        .map_err(|source| WalError::disk(&new, "beginning a new log", source))?;
-    let named = directory.join(SegmentName::FIRST.to_string());
-    vfs.rename(&new, &named)
+        .map_err(|source| WalError::disk(&new, "writing the first file's header", source))?;
+    let final_path = directory.join(SegmentName::FIRST.to_string());
+    vfs.rename(&new, &final_path)
         .and_then(|()| vfs.sync_directory(directory))
         .and_then(|()| sync_parent(vfs, directory))
-        .map_err(|source| WalError::disk(&named, "naming a new log", source))?;
+        .map_err(|source| WalError::disk(&final_path, "renaming the first file", source))?;
 
     let recovered = Recovered {
         metadata,
@@ -234,11 +230,11 @@ pub fn create<V: Vfs>(
     Ok(opened(vfs, directory, options, file, recovered, None, end))
 }
 
-/// Opens a log to go on with it: locks it, reads it and cuts a torn tail.
+/// Opens a WAL for writing: locks it, replays it and truncates a torn tail.
 ///
 /// # Errors
 ///
-/// [`WalError::Locked`] when somebody else has it open (the caller may try again later),
+/// [`WalError::Locked`] when another process has it open (the caller may try again later),
 /// [`WalError::Missing`], [`WalError::Damaged`] and [`WalError::SequenceGap`] with nothing changed
 /// on disk, [`WalError::DiskFull`], [`WalError::Disk`].
 pub fn open<V: Vfs>(vfs: &V, directory: &Path, options: Options) -> Result<Opened<V>, WalError> {
@@ -254,7 +250,7 @@ pub fn open<V: Vfs>(vfs: &V, directory: &Path, options: Options) -> Result<Opene
         .open(&path, OpenMode::ReadWrite)
         .map_err(failed("opening the log"))?;
     lock(&mut file, &path)?;
-    // The owner may have begun a new file and let go of this one between the look and the lock.
+    // The lock holder may have rotated to a new file between the listing and the lock.
     if list_segments(vfs, directory)? != segments {
         return Err(WalError::Locked { file: path });
     }
@@ -275,12 +271,12 @@ pub fn open<V: Vfs>(vfs: &V, directory: &Path, options: Options) -> Result<Opene
         None => None,
     };
     let allocated = allocated_bytes(tail.offset as u64, options.segment_bytes);
-    executor::reserve(&mut file, allocated).map_err(failed("taking space for the log"))?;
-    // The sync of the last group may have failed, which ended the process before us. The page cache
-    // then shows bytes that it takes for clean and that no later sync would cover: write them again.
+    executor::reserve(&mut file, allocated).map_err(failed("preallocating space for the log"))?;
+    // The previous process may have died because the last group's sync failed. Linux then marks those pages
+    // clean, so no later sync would persist them. Rewrite them.
     file.write_through(tail.group as u64, &bytes[tail.group..tail.offset])
-        .map_err(failed("writing the last group again"))?;
-    // A log of an official etcd has no checksum record before its groups; from here on ours has.
+        .map_err(failed("rewriting the last records"))?;
+    // etcd writes no checksum record before each group. Mark that this file has them from here on.
     let mut offset = tail.offset;
     if !tail.marked {
         let mut mark = Encoder::new(tail.crc);
@@ -290,8 +286,8 @@ pub fn open<V: Vfs>(vfs: &V, directory: &Path, options: Options) -> Result<Opene
             .map_err(failed("writing to the log"))?;
         offset += mark.len();
     }
-    // What was read may have been in the page cache only, and so may the names of the file and, when
-    // whoever made the log died right after, of its directory: nobody may build on it before it is safe.
+    // The data just read, the file's directory entry and even the directory's own entry may be only in the
+    // page cache. Sync all three before anything relies on them.
     file.sync()
         .and_then(|()| vfs.sync_directory(directory))
         .and_then(|()| sync_parent(vfs, directory))
@@ -318,8 +314,7 @@ pub fn read(vfs: &impl Vfs, directory: &Path) -> Result<Recovered, WalError> {
     finish(replay, &path, tail.offset)
 }
 
-/// How much space a file takes ahead of time that is used up to `offset`. The log of a member that has hardly written
-/// anything is small; later on files are allocated as a whole, before they are needed.
+/// The space to preallocate for a file that is used up to `offset`. Keeps a nearly empty WAL small.
 fn allocated_bytes(offset: u64, segment_bytes: u64) -> u64 {
     match offset < segment_bytes / USED_PART {
         true => segment_bytes.min(FIRST_BYTES),
@@ -327,7 +322,6 @@ fn allocated_bytes(offset: u64, segment_bytes: u64) -> u64 {
     }
 }
 
-/// Where the log ends.
 struct End {
     segments: Vec<SegmentName>,
     offset: u64,
@@ -368,7 +362,7 @@ fn opened<V: Vfs>(
     }
 }
 
-/// The log's files, oldest first; never none.
+/// Oldest first, and never empty.
 fn list_segments(vfs: &impl Vfs, directory: &Path) -> Result<Vec<SegmentName>, WalError> {
     let missing = || WalError::Missing {
         directory: directory.to_owned(),
@@ -410,8 +404,8 @@ fn lock(file: &mut impl VfsFile, path: &Path) -> Result<(), WalError> {
     }
 }
 
-/// Reads as few of the last files as hold the newest snapshot record that counts and all that comes behind it: a start
-/// has no use for what is older. Gives also the bytes of the last file.
+/// Replays only enough files to include the newest committed snapshot record. Also returns the last file's
+/// bytes.
 fn replay_needed(
     vfs: &impl Vfs,
     directory: &Path,
@@ -425,12 +419,12 @@ fn replay_needed(
         if is_whole || replayed.0.needs_nothing_before(needed[0].first_index) {
             return Ok(replayed);
         }
-        // Twice as many: in all no more than twice of what is needed is read.
+        // Doubling keeps the total work proportional to the files needed.
         count *= 2;
     }
 }
 
-/// Reads these files in order; gives also the bytes of the last one.
+/// Also returns the last file's bytes.
 fn replay_files(
     vfs: &impl Vfs,
     directory: &Path,
@@ -459,7 +453,7 @@ fn finish(replay: Replay, path: &Path, offset: usize) -> Result<Recovered, WalEr
     })
 }
 
-/// Reads a whole file; never takes more memory than the file is long.
+/// Allocates no more than the file's length.
 fn read_file(vfs: &impl Vfs, path: &Path, bytes: &mut Vec<u8>) -> Result<(), WalError> {
     let mut read = || -> std::io::Result<()> {
         let file = vfs.open(path, OpenMode::Read)?;
@@ -474,7 +468,7 @@ fn read_file(vfs: &impl Vfs, path: &Path, bytes: &mut Vec<u8>) -> Result<(), Wal
     read().map_err(|source| WalError::disk(path, "reading the log", source))
 }
 
-/// Left-overs of a cut that did not come to pass.
+/// These are left over from an unfinished rotation.
 fn remove_spares(vfs: &impl Vfs, directory: &Path) -> Result<(), WalError> {
     for spare in Spare::ALL {
         let path = directory.join(spare.name());
@@ -482,12 +476,12 @@ fn remove_spares(vfs: &impl Vfs, directory: &Path) -> Result<(), WalError> {
             true => vfs.remove(&path),
             false => Ok(()),
         };
-        remove().map_err(|source| WalError::disk(&path, "removing a left-over", source))?;
+        remove().map_err(|source| WalError::disk(&path, "removing a leftover temporary file", source))?;
     }
     Ok(())
 }
 
-/// Keeps a copy of the file, then ends it at `offset`. A crash in between repeats the repair.
+/// Backs up the file, then truncates it at `offset`. Safe to repeat after a crash.
 fn repair<V: Vfs>(
     vfs: &V,
     directory: &Path,
@@ -500,22 +494,22 @@ fn repair<V: Vfs>(
     let mut copy = path.as_os_str().to_owned();
     copy.push(BROKEN_SUFFIX);
     let copy = PathBuf::from(copy);
-    let keep = || -> std::io::Result<()> {
+    let write_backup = || -> std::io::Result<()> {
         if vfs.exists(&copy)? {
             vfs.remove(&copy)?;
         }
         let mode = OpenMode::CreateNew {
             mode: crate::vfs::FILE_MODE,
         };
-        let mut kept = vfs.open(&copy, mode)?;
-        kept.write_at(0, bytes)?;
-        kept.sync()?;
+        let mut backup = vfs.open(&copy, mode)?;
+        backup.write_at(0, bytes)?;
+        backup.sync()?;
         vfs.sync_directory(directory)
     };
-    keep().map_err(|source| WalError::disk(&copy, "copying a torn log file", source))?;
+    write_backup().map_err(|source| WalError::disk(&copy, "copying a torn log file", source))?;
     file.set_length(offset as u64)
         .and_then(|()| file.sync())
-        .map_err(|source| WalError::disk(path, "cutting a torn log file", source))?;
+        .map_err(|source| WalError::disk(path, "truncating a torn log file", source))?;
     let used = bytes
         .iter()
         .rposition(|byte| *byte != 0)
@@ -530,7 +524,7 @@ fn repair<V: Vfs>(
     })
 }
 
-/// Creates a directory and the missing ones above it.
+/// Like `mkdir -p`, but durable.
 fn create_directories(vfs: &impl Vfs, directory: &Path) -> std::io::Result<()> {
     if vfs.exists(directory)? {
         return Ok(());
@@ -544,8 +538,8 @@ fn create_directories(vfs: &impl Vfs, directory: &Path) -> std::io::Result<()> {
     vfs.sync_directory(parent)
 }
 
-/// Removes what an official server, or an earlier release of ours, leaves behind when it dies while it makes a new log:
-/// they begin it in a directory of its own beside the final one. It only takes space, so failures are ignored.
+/// etcd and earlier Kvorum releases create a WAL in a temporary sibling directory, which a crash leaves
+/// behind. It only wastes space, so errors are ignored.
 fn remove_abandoned(vfs: &impl Vfs, directory: &Path) {
     let Some(name) = directory.file_name() else {
         return;
@@ -559,11 +553,12 @@ fn remove_abandoned(vfs: &impl Vfs, directory: &Path) {
     }
 }
 
-/// Removes the file of a log whose making was interrupted, unless another process is making it just now.
+/// Removes the file left by an interrupted `create`. Fails if another process holds its lock.
 ///
-/// For good: otherwise a crash could undo the removal and still rename that file, which may be incomplete.
+/// The removal is synced. Otherwise a crash could undo it but keep the later rename, exposing the incomplete
+/// file.
 fn remove_unfinished(vfs: &impl Vfs, directory: &Path, path: &Path) -> Result<(), WalError> {
-    let failed = |source| WalError::disk(path, "removing a left-over", source);
+    let failed = |source| WalError::disk(path, "removing a leftover temporary file", source);
     if !vfs.exists(path).map_err(failed)? {
         return Ok(());
     }
@@ -574,8 +569,8 @@ fn remove_unfinished(vfs: &impl Vfs, directory: &Path, path: &Path) -> Result<()
         .map_err(failed)
 }
 
-/// Makes the name of a directory durable. Where the directory above may not be read, somebody else has made it, for
-/// example as a mount point.
+/// Makes the directory's own entry durable. An unreadable parent means that we did not create the directory,
+/// as with a mount point.
 fn sync_parent(vfs: &impl Vfs, directory: &Path) -> std::io::Result<()> {
     match vfs.sync_directory(parent(directory)) {
         Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => Ok(()),

@@ -1,12 +1,11 @@
-//! Reading a log back.
+//! WAL replay.
 //!
-//! [`Replay`] is fed whole files, oldest first. It follows the chain of checksums, holds each
-//! record against what raft can have written before, and keeps the entries that count: one with an
-//! index that is already there replaces the tail.
+//! [`Replay`] takes whole files, oldest first. It verifies the checksum chain and collects the entries. An
+//! entry with an existing index replaces the tail.
 //!
-//! The kind of a record is not covered by any checksum, so a record is also refused when it
-//! contradicts the ones before it: a term or a commit index that falls, an entry at or below the
-//! commit index, a commit index beyond the last entry.
+//! No checksum covers the record type, so records are also rejected if they contradict earlier ones: a
+//! decreasing term or commit index, an entry at or below the commit index, or a commit index beyond the last
+//! entry.
 
 use std::path::Path;
 
@@ -18,7 +17,6 @@ use super::error::{Damage, WalError};
 use super::frame::{self, Kind, Metadata, Next, Record};
 use super::{Recovered, tear};
 
-/// Damage and the offset in the file where it was found, in bytes.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Found {
     pub(super) offset: usize,
@@ -44,13 +42,13 @@ pub(super) struct Tail {
     pub(super) crc: u32,
     /// Whether groups in this file begin with a checksum record.
     pub(super) marked: bool,
-    /// Where the last group begins; 0 in a file without marks.
+    /// 0 in a file without group markers.
     pub(super) group: usize,
-    /// Why the bytes behind `offset` are no part of the log, when there are any.
+    /// Set if a torn tail follows `offset`.
     pub(super) torn: Option<Damage>,
 }
 
-/// What was read so far.
+/// Accumulates the Raft state from WAL files.
 #[derive(Debug)]
 pub(super) struct Replay {
     crc: u32,
@@ -58,18 +56,18 @@ pub(super) struct Replay {
     state: HardState,
     /// The newest snapshot that is known to be committed.
     start: Option<Snapshot>,
-    /// Later snapshots that are not yet known to be.
+    /// Later snapshots that the commit index has not reached.
     uncommitted: Vec<Snapshot>,
     /// Index of the first of `entries`.
     first: u64,
-    /// Entries without a gap. The committed start needs none before itself, so a jump of the
-    /// indexes begins a new run, and `finish` sees whether anything is missing.
+    /// Consecutive entries. A jump in the index restarts the list, and `finish` checks that a snapshot covers
+    /// the gap.
     entries: Vec<Entry>,
-    /// The last index before the current run, for the error.
+    /// For the error message.
     before_run: u64,
 }
 
-/// How the reading of one file ended.
+/// Where and why the scan of one file ended.
 struct Stop {
     offset: usize,
     marked: bool,
@@ -93,20 +91,19 @@ impl Replay {
         }
     }
 
-    /// Reads a file that others follow: it was synced before they were begun, so any damage is
-    /// damage.
+    /// Any file but the last was synced before its successor was created, so it cannot be torn.
     pub(super) fn full_file(&mut self, file: &[u8]) -> Result<(), Found> {
-        let stop = self.records(file)?;
-        match stop.damage {
+        let scan = self.records(file)?;
+        match scan.damage {
             Some(damage) => Err(Found {
-                offset: stop.offset,
+                offset: scan.offset,
                 damage,
             }),
             None => Ok(()),
         }
     }
 
-    /// Reads the last file, whose end may be torn.
+    /// The last file may have a torn tail.
     pub(super) fn last_file(&mut self, file: &[u8]) -> Result<Tail, Found> {
         let Stop {
             offset,
@@ -117,7 +114,7 @@ impl Replay {
         } = self.records(file)?;
         let torn = match damage {
             Some(damage) => {
-                // A file gets its name only after its head is durable.
+                // The head cannot be torn: it is synced before the file is renamed.
                 let torn = if records < 2 {
                     Err(damage)
                 } else {
@@ -136,13 +133,13 @@ impl Replay {
         })
     }
 
-    /// Reads records up to the end of the file or to the first bytes that are none.
+    /// Applies records up to the end of the file or the first invalid frame.
     ///
     /// # Errors
     ///
-    /// A whole record with the right checksum that cannot be: no crash explains that.
+    /// If a record has a valid checksum but impossible contents, which no crash can explain.
     fn records(&mut self, file: &[u8]) -> Result<Stop, Found> {
-        let mut stop = Stop {
+        let mut scan = Stop {
             offset: 0,
             marked: false,
             group: 0,
@@ -150,10 +147,10 @@ impl Replay {
             damage: None,
         };
         loop {
-            let offset = stop.offset;
+            let offset = scan.offset;
             let (record, end) = match frame::read(file, offset) {
                 Next::Record { record, end } => (record, end),
-                Next::End if stop.records < 2 => {
+                Next::End if scan.records < 2 => {
                     return Err(Found {
                         offset,
                         damage: Damage::Head,
@@ -161,21 +158,21 @@ impl Replay {
                 }
                 Next::End => {
                     let clean = file[offset..].iter().all(|byte| *byte == 0);
-                    stop.damage = (!clean).then_some(Damage::AfterEnd);
-                    return Ok(stop);
+                    scan.damage = (!clean).then_some(Damage::AfterEnd);
+                    return Ok(scan);
                 }
                 Next::Damaged(damage) => {
-                    stop.damage = Some(damage);
-                    return Ok(stop);
+                    scan.damage = Some(damage);
+                    return Ok(scan);
                 }
             };
             if let Err(damage) = self.check(&record) {
-                stop.damage = Some(damage);
-                return Ok(stop);
+                scan.damage = Some(damage);
+                return Ok(scan);
             }
             let head = [Kind::Crc, Kind::Metadata];
             if head
-                .get(stop.records)
+                .get(scan.records)
                 .is_some_and(|kind| *kind != record.kind)
             {
                 return Err(Found {
@@ -186,20 +183,20 @@ impl Replay {
             self.apply(&record)
                 .map_err(|damage| Found { offset, damage })?;
             if record.kind == Kind::Crc {
-                stop.marked |= offset > 0;
-                stop.group = offset;
+                scan.marked |= offset > 0;
+                scan.group = offset;
                 // A snapshot record is committed within its group. If a crash tore the group between the two, the
                 // snapshot was discarded at the next start, and a later commit index must not revive its record.
                 if offset > 0 {
                     self.uncommitted.clear();
                 }
             }
-            stop.records += 1;
-            stop.offset = end;
+            scan.records += 1;
+            scan.offset = end;
         }
     }
 
-    /// Follows the chain of checksums. A checksum record starts it anew where there is none yet.
+    /// The first checksum record seeds the chain.
     fn check(&mut self, record: &Record<'_>) -> Result<(), Damage> {
         let expected = match record.kind {
             Kind::Crc if self.crc == 0 => record.crc,
@@ -246,7 +243,7 @@ impl Replay {
         let index = entry.index.unwrap_or(0);
         if index <= self.commit() {
             return Err(Damage::Contradiction(
-                "an entry at or below the commit index",
+                "entry overwrites a committed index",
             ));
         }
         let next = self.first + self.entries.len() as u64;
@@ -263,7 +260,7 @@ impl Replay {
             .is_some_and(|before| before.term > entry.term)
         {
             return Err(Damage::Contradiction(
-                "the term of an entry is below that of the one before",
+                "entry has a lower term than the previous entry",
             ));
         }
         self.entries.push(entry);
@@ -272,10 +269,10 @@ impl Replay {
 
     fn state(&mut self, state: HardState) -> Result<(), Damage> {
         if state.term.unwrap_or(0) < self.state.term.unwrap_or(0) {
-            return Err(Damage::Contradiction("the term falls"));
+            return Err(Damage::Contradiction("term decreased"));
         }
         if state.commit.unwrap_or(0) < self.commit() {
-            return Err(Damage::Contradiction("the commit index falls"));
+            return Err(Damage::Contradiction("commit index decreased"));
         }
         self.state = state;
         self.settle_snapshots(true);
@@ -286,25 +283,24 @@ impl Replay {
         self.state.commit.unwrap_or(0)
     }
 
-    /// A snapshot counts once the commit index has reached it. Entries up to it are let go.
+    /// A snapshot takes effect once it is committed, and the entries up to it are dropped.
     ///
-    /// One that was ahead of the commit index came from a leader, and its commit index follows at
-    /// once: then those behind it go too when they do not go on from it, because this log had taken
-    /// another way.
+    /// A snapshot that was ahead of the commit index came from a leader. If its term conflicts with the local
+    /// entry at its index, this log had diverged, and the later entries are dropped too.
     fn settle_snapshots(&mut self, from_leader: bool) {
         let commit = self.commit();
-        let settled = |snapshot: &Snapshot| snapshot.index.unwrap_or(0) <= commit;
+        let is_committed = |snapshot: &Snapshot| snapshot.index.unwrap_or(0) <= commit;
         for snapshot in self
             .uncommitted
-            .extract_if(.., |snapshot| settled(snapshot))
+            .extract_if(.., |snapshot| is_committed(snapshot))
         {
             if self
                 .start
                 .as_ref()
                 .is_none_or(|start| start.index <= snapshot.index)
             {
-                let place = snapshot.index.unwrap_or(0).checked_sub(self.first);
-                let entry = place.and_then(|place| self.entries.get(place as usize));
+                let position = snapshot.index.unwrap_or(0).checked_sub(self.first);
+                let entry = position.and_then(|position| self.entries.get(position as usize));
                 if from_leader && entry.is_some_and(|entry| entry.term != snapshot.term) {
                     self.entries.clear();
                 }
@@ -316,24 +312,24 @@ impl Replay {
         }
     }
 
-    fn drop_entries(&mut self, to: u64) {
-        let needless = (to + 1)
+    fn drop_entries(&mut self, index: u64) {
+        let count = (index + 1)
             .saturating_sub(self.first)
             .min(self.entries.len() as u64);
-        self.entries.drain(..needless as usize);
-        self.first += needless;
+        self.entries.drain(..count as usize);
+        self.first += count;
     }
 
-    /// Whether the files that were read say all that the log says, when the first of them was begun at this index.
+    /// `first_index` comes from the name of the oldest file replayed.
     ///
-    /// The entry that the snapshot stands for has to be among them: whether what comes behind goes on from a snapshot of
-    /// a leader shows by its term.
+    /// The entry at the snapshot's index must be in the replayed files, because its term shows whether later
+    /// entries conflict with a leader's snapshot.
     pub(super) fn needs_nothing_before(&self, first_index: LogIndex) -> bool {
         let start = self.start.as_ref().and_then(|start| start.index);
         start.is_some_and(|start| start >= first_index.0)
     }
 
-    /// What the log says, all files read.
+    /// Validates and returns the state after the last file.
     pub(super) fn finish(self) -> Result<Recovered, Damage> {
         let metadata = self.metadata.ok_or(Damage::Head)?;
         let snapshot = self.start.ok_or(Damage::Contradiction(
@@ -355,14 +351,14 @@ impl Replay {
         };
         if self.state.commit.unwrap_or(0) > last_index(&recovered).0 {
             return Err(Damage::Contradiction(
-                "the commit index lies beyond the last entry",
+                "commit index is beyond the last entry",
             ));
         }
         Ok(recovered)
     }
 }
 
-/// The last index that the log knows of.
+/// The last entry's index, or the snapshot's if there are no entries.
 pub(super) fn last_index(recovered: &Recovered) -> LogIndex {
     let last = recovered.entries.last().map(|entry| entry.index);
     LogIndex(last.unwrap_or(recovered.snapshot.index).unwrap_or(0))

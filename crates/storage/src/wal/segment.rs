@@ -1,22 +1,22 @@
-//! Names of log files.
+//! WAL file names.
 
 use std::fmt;
 
 use kvorum_proto::ids::LogIndex;
 
-/// Ending of the directory in which official servers make a new log before it gets its name.
+/// Suffix of the temporary directory in which etcd creates a new WAL.
 pub(super) const NEW_DIRECTORY_SUFFIX: &str = ".tmp";
-/// Ending of a copy kept before a torn tail is cut.
+/// Suffix of the backup made before a torn tail is truncated.
 pub(super) const BROKEN_SUFFIX: &str = ".broken";
 
-/// One file of the log: `%016x-%016x.wal`. Files order by their sequence.
+/// A WAL file name, `%016x-%016x.wal`. Ordered by sequence number.
 ///
 /// Source: etcd v3.7.1, `server/storage/wal/util.go`, `walName`, `parseWALName`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SegmentName {
-    /// Position among the files; the first has 0 and each later one is one more.
+    /// Consecutive, starting at 0.
     pub sequence: u64,
-    /// One more than the last index in the log when the file was begun; 0 in the first file.
+    /// The log's next index when the file was created; 0 for the first file.
     pub first_index: LogIndex,
 }
 
@@ -27,7 +27,7 @@ impl SegmentName {
         first_index: LogIndex(0),
     };
 
-    /// Reads a file name; `None` for anything that is no log file.
+    /// Returns `None` if `name` is not a WAL file name.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         let (sequence, index) = name.strip_suffix(".wal")?.split_once('-')?;
@@ -48,8 +48,8 @@ impl fmt::Display for SegmentName {
     }
 }
 
-/// One of the two names under which the next file is made ready. There are two so that a file can
-/// be made at once while the other is still being filled.
+/// A temporary name for the next file. There are two, so that a rotation need not wait for a file that is
+/// still being prepared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Spare {
     /// `0.tmp`

@@ -1,40 +1,37 @@
-//! Is the end of a log torn, or is the log damaged?
+//! Distinguishes a torn tail from corruption.
 //!
-//! A crash in the middle of a write leaves, sector by sector, the new bytes or the zeros that were
-//! there before. That is a tear: what was written had not been reported durable, and may be cut.
-//! Anything else may have been reported, and cutting it would lose what somebody relies on.
+//! A crash during a write leaves each sector with either the new bytes or the old zeros. Such a torn write
+//! was never reported durable and can be truncated. Truncating anything else could lose acknowledged data.
 //!
-//! Two questions decide:
+//! A tail is torn if both of these hold:
 //!
-//! 1. *Can a crash have left these bytes?* The sector that holds a length field is either new, and
-//!    then the field and what follows it in the sector are right, or zero to its end. And at least
-//!    one further sector of the record must be zero or missing.
-//! 2. *Was anything written after this record had been made durable?* Each of our groups begins
-//!    with a checksum record and is written only after the one before is durable. So a checksum
-//!    record behind the damage proves that the damaged bytes had been durable. Records without one
-//!    belong to the same torn group: disks do not write sectors in order. In a file without such
-//!    records, which an official etcd has written, any record behind the damage counts.
+//! 1. *A crash can explain the bytes.* The sector with the length field is either zero from there on, or
+//!    valid with a later sector of the record zero or missing.
+//! 2. *No later write follows.* Each group starts with a checksum record and is written only after the
+//!    previous one is durable, so a later checksum record proves that the damaged bytes were durable. Other
+//!    records may belong to the same torn group, since disks reorder sectors. Files written by etcd have no
+//!    such markers, so there any later record counts.
 
 use crate::vfs::SECTOR_BYTES;
 
 use super::error::Damage;
 use super::frame::{self, ALIGNMENT_BYTES, Kind, LENGTH_BYTES, Next};
 
-/// Gives the damage back when the bytes from `offset` may be cut.
+/// Returns `Ok(damage)` if the file may be truncated at `offset`.
 ///
 /// # Errors
 ///
-/// What to say when they may not.
+/// The damage to report if it is corruption.
 pub(super) fn judge(
     file: &[u8],
     offset: usize,
-    marked: bool,
+    has_group_markers: bool,
     damage: Damage,
 ) -> Result<Damage, Damage> {
     if !a_crash_leaves_this(file, offset) {
         return Err(damage);
     }
-    match record_behind(file, offset, marked) {
+    match record_behind(file, offset, has_group_markers) {
         Some(behind) => Err(Damage::Behind {
             cause: Box::new(damage),
             behind: behind as u64,
@@ -60,12 +57,12 @@ fn a_crash_leaves_this(file: &[u8], offset: usize) -> bool {
         return false;
     }
     let record_end = offset.saturating_add(LENGTH_BYTES).saturating_add(size);
-    // The file may also end within the padding behind the record.
+    // The file may also end within the record's padding.
     let frame_end = offset.saturating_add(frame::frame_bytes(size));
     frame_end > file.len() || a_sector_is_zero(file, sector_end, record_end)
 }
 
-/// Whether a sector's share of the bytes `start..end` is all zero; `start` begins a sector.
+/// `start` must be sector-aligned. The last sector may be partial.
 fn a_sector_is_zero(file: &[u8], start: usize, end: usize) -> bool {
     start < end
         && file[start..end]
@@ -77,8 +74,8 @@ fn sector_after(offset: usize) -> usize {
     (offset / SECTOR_BYTES + 1) * SECTOR_BYTES
 }
 
-/// Where a record stands that was written after the one at `offset` had been durable.
-fn record_behind(file: &[u8], offset: usize, marked: bool) -> Option<usize> {
+/// Returns the offset of a record that proves that the one at `offset` was durable.
+fn record_behind(file: &[u8], offset: usize, has_group_markers: bool) -> Option<usize> {
     (offset + ALIGNMENT_BYTES..file.len())
         .step_by(ALIGNMENT_BYTES)
         .find(|at| {
@@ -87,10 +84,10 @@ fn record_behind(file: &[u8], offset: usize, marked: bool) -> Option<usize> {
             };
             match record.kind {
                 Kind::Crc => true,
-                Kind::Metadata => !marked && frame::metadata(record.data).is_ok(),
-                Kind::Entry => !marked && frame::entry(record.data).is_ok(),
-                Kind::State => !marked && frame::state(record.data).is_ok(),
-                Kind::Snapshot => !marked && frame::snapshot(record.data).is_ok(),
+                Kind::Metadata => !has_group_markers && frame::metadata(record.data).is_ok(),
+                Kind::Entry => !has_group_markers && frame::entry(record.data).is_ok(),
+                Kind::State => !has_group_markers && frame::state(record.data).is_ok(),
+                Kind::Snapshot => !has_group_markers && frame::snapshot(record.data).is_ok(),
             }
         })
 }

@@ -1,5 +1,4 @@
-//! Tests of the log as a whole: a random history against a plain model on a disk that crashes
-//! (`crash`), and damaged files (`damage`). What one file can show is tested there.
+//! Tests of the whole WAL. `crash` runs random workloads on a crashing disk, and `damage` corrupts files.
 
 mod crash;
 mod damage;
@@ -52,10 +51,10 @@ fn second_opener_is_told_that_the_log_is_locked() {
 #[test]
 fn lock_moves_to_the_next_file() {
     let disk = CrashDisk::new();
-    let mut history = History::create(&disk, 7).unwrap();
-    while history.counts().cuts == 0 {
-        history.append_entries(1, 300);
-        history.run_all().unwrap();
+    let mut wal = History::create(&disk, 7).unwrap();
+    while wal.counts().cuts == 0 {
+        wal.append_entries(1, 300);
+        wal.run_all().unwrap();
     }
     let second = open(&disk, Path::new("/wal"), OPTIONS);
     assert!(matches!(second.err(), Some(WalError::Locked { .. })));
@@ -64,12 +63,12 @@ fn lock_moves_to_the_next_file() {
 #[test]
 fn missing_file_in_the_middle_is_refused_by_name() {
     let disk = CrashDisk::new();
-    let mut history = History::create(&disk, 7).unwrap();
-    while history.counts().cuts < 2 {
-        history.append_entries(1, 300);
-        history.run_all().unwrap();
+    let mut wal = History::create(&disk, 7).unwrap();
+    while wal.counts().cuts < 2 {
+        wal.append_entries(1, 300);
+        wal.run_all().unwrap();
     }
-    drop(history);
+    drop(wal);
     let files = list_segments(&disk, Path::new("/wal")).unwrap();
     disk.remove(&Path::new("/wal").join(files[1].to_string()))
         .unwrap();
@@ -116,7 +115,7 @@ fn appends_during_a_write_share_the_next_one() {
 fn groups_take_turns_in_the_same_memory() {
     let disk = CrashDisk::new();
     let Opened { mut log, .. } = create(&disk, Path::new("/wal"), METADATA, OPTIONS).unwrap();
-    let mut places = Vec::new();
+    let mut addresses = Vec::new();
     for index in 1..=6 {
         log.append(Append {
             ticket: Ticket(index),
@@ -127,17 +126,17 @@ fn groups_take_turns_in_the_same_memory() {
             let Output::Job(job) = output else { continue };
             log.done(job.id);
             if let Work::Write { bytes, .. } = &job.work {
-                places.push(bytes.as_ptr());
+                addresses.push(bytes.as_ptr());
             }
             log.reuse(job);
         }
     }
-    // A group that is written, and the one that is gathered meanwhile.
-    assert_eq!(places[2..4], places[4..6]);
+    // Two buffers alternate: one is being written while the other fills.
+    assert_eq!(addresses[2..4], addresses[4..6]);
 }
 
-/// The entries behind a snapshot that the leader sent are not those that stood there: the next file
-/// was once named after the last of them.
+/// A leader's snapshot discards the local entries after its index. The next file must not be named after
+/// those discarded entries.
 #[test]
 fn received_snapshot_ends_the_log_at_its_index() {
     let disk = CrashDisk::new();
@@ -175,18 +174,18 @@ fn received_snapshot_ends_the_log_at_its_index() {
 fn only_files_that_a_start_needs_are_read() {
     for with_snapshot in [false, true] {
         let disk = CrashDisk::new();
-        let mut history = History::create(&disk, 7).unwrap();
-        while history.counts().cuts < 4 {
-            history.append_entries(1, 300);
-            history.commit_all();
-            history.run_all().unwrap();
+        let mut wal = History::create(&disk, 7).unwrap();
+        while wal.counts().cuts < 4 {
+            wal.append_entries(1, 300);
+            wal.commit_all();
+            wal.run_all().unwrap();
         }
         if with_snapshot {
-            history.snapshot();
+            wal.snapshot();
         }
-        history.append_entries(3, 10);
-        history.run_all().unwrap();
-        drop(history);
+        wal.append_entries(3, 10);
+        wal.run_all().unwrap();
+        drop(wal);
         let directory = Path::new("/wal");
         let whole = read(&disk, directory).unwrap();
         let start = LogIndex(whole.snapshot.index.unwrap_or(0));
@@ -202,7 +201,6 @@ fn only_files_that_a_start_needs_are_read() {
     }
 }
 
-/// Runs the jobs that the log asks for until there are none.
 fn run_jobs(opened: &mut Opened<CrashDisk>) {
     while let Some(output) = opened.log.take_output() {
         if let Output::Job(job) = output {
@@ -215,7 +213,7 @@ fn run_jobs(opened: &mut Opened<CrashDisk>) {
     }
 }
 
-/// Zeros that the background writes into the log while it takes 64 entries, one after the other.
+/// Total bytes zero-filled while appending 64 entries one at a time.
 fn zeros_beside_entries_of(bytes: usize) -> u64 {
     const ENTRIES: u64 = 64;
     let options = Options {
@@ -250,7 +248,7 @@ fn zeros_beside_entries_of(bytes: usize) -> u64 {
 fn zeros_are_written_ahead_of_small_groups_and_not_of_large_ones() {
     let small = zeros_beside_entries_of(32 << 10);
     assert!(small >= 64 * (32 << 10), "{small}");
-    // Those of the beginning, when nobody knows how large groups will be.
+    // Some zero-filling happens before the average group size has adapted.
     let large = zeros_beside_entries_of(512 << 10);
     assert!(large <= 4 * (512 << 10), "{large}");
 }
@@ -258,25 +256,25 @@ fn zeros_are_written_ahead_of_small_groups_and_not_of_large_ones() {
 #[test]
 fn commit_index_alone_is_reported_without_a_write() {
     let disk = CrashDisk::new();
-    let mut history = History::create(&disk, 7).unwrap();
-    history.append_entries(1, 10);
-    history.run_all().unwrap();
-    let groups = history.counts().groups;
-    history.commit_all();
-    history.run_all().unwrap();
-    assert!(history.all_reported());
-    assert_eq!(history.counts().groups, groups);
+    let mut wal = History::create(&disk, 7).unwrap();
+    wal.append_entries(1, 10);
+    wal.run_all().unwrap();
+    let groups = wal.counts().groups;
+    wal.commit_all();
+    wal.run_all().unwrap();
+    assert!(wal.all_reported());
+    assert_eq!(wal.counts().groups, groups);
 }
 
 #[test]
 fn flush_writes_what_waits_for_company() {
     let disk = CrashDisk::new();
-    let mut history = History::create(&disk, 7).unwrap();
-    history.append_entries(3, 10);
-    history.commit_all();
-    history.flush();
-    history.run_all().unwrap();
-    drop(history);
+    let mut wal = History::create(&disk, 7).unwrap();
+    wal.append_entries(3, 10);
+    wal.commit_all();
+    wal.flush();
+    wal.run_all().unwrap();
+    drop(wal);
     assert_eq!(
         read(&disk, Path::new("/wal")).unwrap().hard_state.commit,
         Some(3)
@@ -286,26 +284,26 @@ fn flush_writes_what_waits_for_company() {
 #[test]
 fn released_files_go_but_for_the_number_kept() {
     let disk = CrashDisk::new();
-    let mut history = History::create(&disk, 7).unwrap();
-    while history.counts().cuts < 6 {
-        history.append_entries(1, 300);
-        history.run_all().unwrap();
+    let mut wal = History::create(&disk, 7).unwrap();
+    while wal.counts().cuts < 6 {
+        wal.append_entries(1, 300);
+        wal.run_all().unwrap();
     }
-    history.commit_all();
-    history.snapshot();
-    history.run_all().unwrap();
-    history.release();
-    history.run_all().unwrap();
+    wal.commit_all();
+    wal.snapshot();
+    wal.run_all().unwrap();
+    wal.release();
+    wal.run_all().unwrap();
     let files = list_segments(&disk, Path::new("/wal")).unwrap();
     assert_eq!(files.len(), OPTIONS.max_wals);
-    history.set_short();
-    history.run_all().unwrap();
-    drop(history);
+    wal.set_short();
+    wal.run_all().unwrap();
+    drop(wal);
     let files = list_segments(&disk, Path::new("/wal")).unwrap();
     assert_eq!(
         files.len(),
         2,
-        "a disk without room keeps nothing that is not needed"
+        "only required files are kept when disk space is low"
     );
     assert!(open(&disk, Path::new("/wal"), OPTIONS).is_ok());
 }
@@ -313,28 +311,28 @@ fn released_files_go_but_for_the_number_kept() {
 #[test]
 fn full_file_is_cut_to_its_used_length() {
     let disk = CrashDisk::new();
-    let mut history = History::create(&disk, 7).unwrap();
-    while history.counts().cuts == 0 {
-        history.append_entries(1, 300);
-        history.run_all().unwrap();
+    let mut wal = History::create(&disk, 7).unwrap();
+    while wal.counts().cuts == 0 {
+        wal.append_entries(1, 300);
+        wal.run_all().unwrap();
     }
     let first = disk.contents(&Path::new("/wal").join(SegmentName::FIRST.to_string()));
     assert!(first.len() as u64 >= OPTIONS.segment_bytes);
     let used = first.iter().rposition(|byte| *byte != 0).unwrap() + 1;
-    // The last record says that nothing is committed: a zero and seven bytes of padding.
+    // The last record ends with commit index 0 and seven bytes of padding.
     assert_eq!(first.len() - used, 8);
 }
 
 #[test]
 fn log_goes_on_where_no_space_can_be_taken_ahead() {
     let disk = CrashDisk::new();
-    let mut history = History::create(&disk, 7).unwrap();
+    let mut wal = History::create(&disk, 7).unwrap();
     disk.fill();
-    while history.counts().cuts < 2 {
-        history.append_entries(1, 300);
-        history.run_all().unwrap();
+    while wal.counts().cuts < 2 {
+        wal.append_entries(1, 300);
+        wal.run_all().unwrap();
     }
-    // A quota that is used up is a full disk.
+    // An exceeded quota counts as a full disk.
     use std::io::ErrorKind::{QuotaExceeded, StorageFull};
     for full in [StorageFull, QuotaExceeded] {
         let error = WalError::disk(Path::new("/wal/0.tmp"), "writing", full.into()).to_string();

@@ -1,4 +1,4 @@
-//! Files that were not written by anybody.
+//! Tests with corrupt bbolt files.
 
 use std::cell::Cell;
 use std::io;
@@ -12,15 +12,14 @@ use crate::bolt::meta::{META_PAGE_BYTES, Meta, NO_FREELIST};
 use crate::bolt::page::{Header, Kind};
 use crate::bolt::{KEY_BYTES_MAX, PageId, Reader, Source};
 
-/// Pages 2 to 4 are leaves of "bucket", 5 is the branch over them, 6 the root tree's leaf with an
-/// inline bucket and the other.
+/// Pages 2 to 4 are the leaves of "bucket" and 5 is their branch. Page 6 is the root leaf, which also has an
+/// inline bucket.
 fn sample() -> Vec<u8> {
     let mut content: Content = bucket(vec![(8, 1500); 6]);
     content.push((b"inline".to_vec(), pairs([(8, 1), (8, 1)])));
     write(&content)
 }
 
-/// Changes bytes at a place of a page and expects this error.
 fn check(page: usize, at: usize, bytes: &[u8], expected: &str) {
     let mut file = sample();
     assert_eq!(file.len(), 7 * PAGE_BYTES);
@@ -32,24 +31,24 @@ fn check(page: usize, at: usize, bytes: &[u8], expected: &str) {
 
 #[test]
 fn damaged_pages_are_named() {
-    check(2, 0, &[3], "page 2 at offset 8192: calls itself page 3");
+    check(2, 0, &[3], "page 2 at offset 8192: header has wrong page ID 3");
     let kind = "page 2 at offset 8192: wrong kind of page, flags 0x10";
     check(2, 8, &[0x10], kind);
-    let count = "page 2 at offset 8192: impossible count of 0 elements";
+    let count = "page 2 at offset 8192: invalid element count 0";
     check(2, 10, &[0, 0], count);
-    let count = "page 2 at offset 8192: impossible count of 65535 elements";
+    let count = "page 2 at offset 8192: invalid element count 65535";
     check(2, 10, &[255, 255], count);
-    let overflow = "page 2 at offset 8192: runs on for 5 more pages, past the end of the file";
+    let overflow = "page 2 at offset 8192: 5 overflow pages extend past the end of the file";
     check(2, 12, &[5], overflow);
-    let long = "page 2 at offset 8192: runs on for 4294967295 more pages, past the end of the file";
+    let long = "page 2 at offset 8192: 4294967295 overflow pages extend past the end of the file";
     check(2, 12, &[255; 4], long);
-    // Position, length of the key, length of the value of the first of two pairs.
-    let element = "page 2 at offset 8192: element 0 reaches outside of its place";
+    // Offset, key length and value length of the first pair.
+    let element = "page 2 at offset 8192: element 0 is out of bounds or overlaps another";
     check(2, 16 + 4, &[255; 4], element);
     check(2, 16 + 4, &[31], element);
     check(2, 16 + 8, &[255; 4], element);
     check(2, 16 + 12, &[255; 4], element);
-    let overlap = "page 2 at offset 8192: element 1 reaches outside of its place";
+    let overlap = "page 2 at offset 8192: element 1 is out of bounds or overlaps another";
     check(2, 16 + 12, &[0xdd, 5], overlap);
     check(
         2,
@@ -76,16 +75,16 @@ fn branches_that_lie_are_named() {
     check(5, at, &[7], outside);
     let meta = "page 5 at offset 20480: points to page 1, which is outside of the file";
     check(5, at, &[1], meta);
-    let cycle = "page 5 at offset 20480: points to page 5, on the way to which it lies";
+    let cycle = "page 5 at offset 20480: points to page 5, which forms a cycle";
     check(5, at, &[5], cycle);
-    // The same page twice: its keys lie below the second element.
+    // The same child twice: its keys are below the second element's key.
     check(
         5,
         at,
         &[2],
         "page 2 at offset 8192: key of element 0 is out of order",
     );
-    // A page out of its turn: its keys reach the next element.
+    // A child out of order: its keys reach the next element's key.
     check(
         5,
         at - 16,
@@ -96,10 +95,10 @@ fn branches_that_lie_are_named() {
         5,
         10,
         &[0],
-        "page 5 at offset 20480: impossible count of 0 elements",
+        "page 5 at offset 20480: invalid element count 0",
     );
-    // A run that would take in the branch over it.
-    let into = "page 5 at offset 20480: points to page 4, on the way to which it lies";
+    // A leaf whose overflow pages would include its parent.
+    let into = "page 5 at offset 20480: points to page 4, which forms a cycle";
     check(4, 12, &[2], into);
 }
 
@@ -115,7 +114,7 @@ fn damaged_buckets_are_named() {
         6,
         16 + 12,
         &[15],
-        "page 6 at offset 24576: element 0 is no bucket that can be read",
+        "page 6 at offset 24576: element 0 is not a valid bucket",
     );
     let root = 16 + 2 * 16 + 6;
     let outside = "page 6 at offset 24576: points to page 7, which is outside of the file";
@@ -123,7 +122,7 @@ fn damaged_buckets_are_named() {
     let inline = root + 16 + 6 + 16;
     let kind = "page 6 at offset 24576: wrong kind of page, flags 0x1";
     check(6, inline + 8, &[1, 0, 0, 0], kind);
-    let element = "page 6 at offset 24576: element 1 reaches outside of its place";
+    let element = "page 6 at offset 24576: element 1 is out of bounds or overlaps another";
     check(6, inline + 16 + 16 + 12, &[2], element);
 }
 
@@ -136,29 +135,29 @@ fn damaged_meta_pages_are_named() {
         let error = Reader::open(&file[..]).map(drop).expect_err("damaged");
         assert_eq!(error.to_string(), expected);
     };
-    let none = "no valid meta page (page 0: not there; page 1: not there)";
+    let none = "no valid meta page (page 0: missing; page 1: missing)";
     check(&|file| file.clear(), none);
     check(&|file| file.truncate(META_PAGE_BYTES - 1), none);
-    let magic = "no valid meta page (page 0: wrong magic number 0x00000000; page 1: not there)";
+    let magic = "no valid meta page (page 0: wrong magic number 0x00000000; page 1: missing)";
     check(&|file| file.fill(0), magic);
     let both = |file: &mut Vec<u8>, at: usize, byte: u8| {
         file[at] = byte;
         file[PAGE_BYTES + at] = byte;
     };
-    let version = "no valid meta page (page 0: unknown version 3; page 1: not there)";
+    let version = "no valid meta page (page 0: unknown version 3; page 1: missing)";
     check(&|file| both(file, 20, 3), version);
-    let checksum = "no valid meta page (page 0: wrong checksum; page 1: not there)";
+    let checksum = "no valid meta page (page 0: wrong checksum; page 1: missing)";
     check(&|file| both(file, 50, 3), checksum);
-    let cut = "cut off: 28671 bytes are there, its pages take 28672";
+    let cut = "file is truncated: 28671 bytes, expected 28672";
     check(&|file| file.truncate(7 * PAGE_BYTES - 1), cut);
-    let size = "no valid meta page (page 0: impossible page size 5000; page 1: not there)";
+    let size = "no valid meta page (page 0: invalid page size 5000; page 1: missing)";
     let uneven = |file: &mut Vec<u8>| {
         replace_meta(file, 5000, 7, 2);
         file[PAGE_BYTES + 16] = 0;
     };
     check(&uneven, size);
     let endless = format!(
-        "cut off: 28672 bytes are there, its pages take {}",
+        "file is truncated: 28672 bytes, expected {}",
         u64::MAX
     );
     check(&|file| replace_meta(file, 4096, u64::MAX, 2), &endless);
@@ -188,7 +187,7 @@ fn second_meta_page_is_looked_for_where_its_page_size_says() {
     let stale = sample();
     file[1024..1024 + META_PAGE_BYTES].copy_from_slice(&stale[..META_PAGE_BYTES]);
     let reader = Reader::open(&file[..]).unwrap();
-    assert_eq!(reader.transaction(), 1, "the one at 4096");
+    assert_eq!(reader.transaction(), 1, "must use the meta page at offset 4096");
 }
 
 #[test]
@@ -215,7 +214,7 @@ fn inline_buckets_longer_than_a_page_are_refused() {
     let pages = (file.len() / PAGE_BYTES) as u64;
     replace_meta(&mut file, 4096, pages, 2);
     let text = read(&file).unwrap_err().to_string();
-    let expected = "page 2 at offset 8192: element 0 is no bucket that can be read";
+    let expected = "page 2 at offset 8192: element 0 is not a valid bucket";
     assert_eq!(text, expected);
 }
 
@@ -256,7 +255,7 @@ fn a_walk_is_over_after_an_error() {
     assert!(pairs.next().unwrap().is_none());
 }
 
-/// Refuses to be asked for more than there is.
+/// Counts the bytes read, and panics on a read larger than the file.
 struct Watched<'f> {
     file: &'f [u8],
     /// Bytes read so far.
@@ -269,14 +268,14 @@ impl Source for &Watched<'_> {
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        let asked = buffer.len();
-        assert!(asked <= self.file.len().max(META_PAGE_BYTES));
-        self.read.set(self.read.get() + asked as u64);
+        let requested = buffer.len();
+        assert!(requested <= self.file.len().max(META_PAGE_BYTES));
+        self.read.set(self.read.get() + requested as u64);
         self.file.read_at(offset, buffer)
     }
 }
 
-/// Reads a file to its end or to the first error, whatever is in it.
+/// Also asserts that the amount read is bounded.
 fn survive(file: &[u8]) {
     let source = Watched {
         file,
@@ -290,7 +289,7 @@ fn survive(file: &[u8]) {
             let mut pairs = reader.pairs(&bucket)?;
             while pairs.next()?.is_some() {}
             let taken = source.read.get() - before;
-            assert!(taken <= 2 * file.len() as u64, "no page twice");
+            assert!(taken <= 2 * file.len() as u64, "pages were read repeatedly");
         }
         Ok::<(), crate::bolt::ReadError>(())
     };
@@ -311,7 +310,7 @@ proptest! {
         let mut file = sample();
         let length = file.len() - 2 * PAGE_BYTES;
         for (at, byte) in changes {
-            // Mostly the beginnings of pages, where the structure is.
+            // Target the start of each page, where the headers are.
             let at = at.index(5 * 80);
             let place = 2 * PAGE_BYTES + (at / 80) * PAGE_BYTES + at % 80;
             file[place.min(length + 2 * PAGE_BYTES - 1)] = byte;

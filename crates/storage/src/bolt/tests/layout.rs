@@ -1,4 +1,4 @@
-//! Bytes as the format says them, see `docs/formats/bolt.md`.
+//! Byte-level tests of the format in `docs/formats/bolt.md`.
 
 use kvorum_proto::ids::{LeaseId, MemberId};
 
@@ -35,7 +35,7 @@ fn worked_example() {
             "00000000",         // flags
             "0200000000000000", // root: page 2
             "0000000000000000", // sequence
-            "ffffffffffffffff", // no list of free pages
+            "ffffffffffffffff", // no freelist
             "0300000000000000", // three pages
             transaction,
             checksum,
@@ -48,7 +48,7 @@ fn worked_example() {
     assert_eq!(hex(&file[4096..4176]), second);
     let leaf = [
         "0200000000000000",                 // page 2
-        "0200020000000000",                 // leaf, two elements, no further pages
+        "0200020000000000",                 // leaf, two elements, no overflow pages
         "01000000200000000300000020000000", // bucket, key at 16 + 32, 3 and 32 bytes
         "0100000033000000040000003c000000", // bucket, key at 32 + 51, 4 and 60 bytes
         "6b6579",                           // "key"
@@ -71,7 +71,7 @@ fn worked_example() {
     assert_eq!(file.len(), 3 * PAGE_BYTES);
 }
 
-/// A file without buckets that has pages of this size and says this about its list of free pages.
+/// A file without buckets.
 fn empty_file(page_bytes: u32, freelist: u64) -> Vec<u8> {
     let meta = |transaction| Meta {
         page_bytes,
@@ -113,7 +113,7 @@ fn pages_may_have_another_size_and_a_list_of_free_ones() {
             assert_eq!(reader.buckets().unwrap().next().unwrap(), None);
         };
         check(&file, 9);
-        // Bytes behind the last page, such as a SHA-256, are nobody's business.
+        // Trailing bytes, such as a SHA-256, are ignored.
         file.extend([7; 32]);
         check(&file, 9);
         let (first, second) = (16, page_bytes as usize + 16);

@@ -1,4 +1,4 @@
-//! The power fails at every call to the disk.
+//! Simulates a power loss at every disk call.
 
 use proptest::prelude::*;
 
@@ -8,72 +8,72 @@ use crate::wal::WalError;
 
 const STEPS: usize = 120;
 
-/// Runs a random history until its end or until the power fails.
+/// Stops early if the power fails.
 fn run(disk: &CrashDisk, seed: u64) -> Memory {
     match History::create(disk, seed) {
-        Ok(history) => go_on(history, STEPS),
+        Ok(wal) => go_on(wal, STEPS),
         Err(_) => Memory::default(),
     }
 }
 
-fn go_on(mut history: History, steps: usize) -> Memory {
+fn go_on(mut wal: History, steps: usize) -> Memory {
     for _ in 0..steps {
-        if history.step().is_err() {
+        if wal.step().is_err() {
             break;
         }
     }
-    history.into_memory()
+    wal.into_memory()
 }
 
-fn reopen(disk: &CrashDisk, memory: Memory, what: &str) -> History {
-    match History::open(disk, memory) {
-        Ok(history) => history,
-        Err(error) => panic!("{what}: {error}"),
+fn reopen(disk: &CrashDisk, model: Memory, context: &str) -> History {
+    match History::open(disk, model) {
+        Ok(wal) => wal,
+        Err(error) => panic!("{context}: {error}"),
     }
 }
 
-/// Crashes the same history at every call, and once more while it is being opened or goes on.
+/// Each crash is followed by a second one, during or soon after recovery.
 fn check(seed: u64) {
     let disk = CrashDisk::new();
     run(&disk, seed);
     let calls = disk.calls();
-    assert!(calls > 60, "the history is too short to show anything");
+    assert!(calls > 60, "too few disk calls for a meaningful test");
     for at in 1..=calls {
         let disk = CrashDisk::new();
         disk.crash_in(at);
-        let memory = run(&disk, seed);
+        let model = run(&disk, seed);
         let torn = [1, 2, 3].map(|number| Fate::Torn {
             seed: seed ^ at << 8 ^ number,
         });
-        for fate in [Fate::Lost, Fate::Kept].into_iter().chain(torn) {
-            let what = format!("seed {seed}, crash at call {at}, {fate:?}");
-            let survivor = disk.after_crash(fate);
-            let twice = 1 + at % 9;
-            survivor.crash_in(twice);
-            let memory = match History::open(&survivor, memory.clone()) {
-                Ok(history) => go_on(history, 10),
+        for mode in [Fate::Lost, Fate::Kept].into_iter().chain(torn) {
+            let context = format!("seed {seed}, crash at call {at}, {mode:?}");
+            let recovered_disk = disk.after_crash(mode);
+            let second_crash = 1 + at % 9;
+            recovered_disk.crash_in(second_crash);
+            let model = match History::open(&recovered_disk, model.clone()) {
+                Ok(wal) => go_on(wal, 10),
                 Err(WalError::Damaged {
                     file,
                     offset,
                     damage,
                 }) => {
-                    panic!("{what}: {} refused at {offset}: {damage}", file.display())
+                    panic!("{context}: {} is corrupt at {offset}: {damage}", file.display())
                 }
-                Err(_) => memory.clone(),
+                Err(_) => model.clone(),
             };
-            let what = format!("{what}, then at call {twice}");
-            let last = survivor.after_crash(fate);
-            let mut history = reopen(&last, memory, &what);
-            history.append_entries(1, 40);
-            history.run_all().unwrap();
-            let memory = history.into_memory();
-            drop(reopen(&last.after_crash(Fate::Lost), memory, &what));
+            let context = format!("{context}, then at call {second_crash}");
+            let last = recovered_disk.after_crash(mode);
+            let mut wal = reopen(&last, model, &context);
+            wal.append_entries(1, 40);
+            wal.run_all().unwrap();
+            let model = wal.into_memory();
+            drop(reopen(&last.after_crash(Fate::Lost), model, &context));
         }
-        // Only the process died; what the next one builds on must survive a power failure.
-        let what = format!("seed {seed}, process killed at call {at}");
+        // After a process crash, the recovered state must also survive a later power loss.
+        let context = format!("seed {seed}, process killed at call {at}");
         disk.restart();
-        let memory = reopen(&disk, memory, &what).into_memory();
-        drop(reopen(&disk.after_crash(Fate::Lost), memory, &what));
+        let model = reopen(&disk, model, &context).into_memory();
+        drop(reopen(&disk.after_crash(Fate::Lost), model, &context));
     }
 }
 

@@ -1,4 +1,4 @@
-//! Bytes that are not what was written.
+//! Tests with torn and corrupt WAL files.
 
 use std::path::Path;
 
@@ -16,7 +16,6 @@ fn path(name: SegmentName) -> std::path::PathBuf {
     Path::new(DIRECTORY).join(name.to_string())
 }
 
-/// A disk with one log file of these bytes.
 fn disk_with(bytes: &[u8]) -> CrashDisk {
     let disk = CrashDisk::new();
     disk.create_directory(Path::new(DIRECTORY), 0o700).unwrap();
@@ -24,7 +23,6 @@ fn disk_with(bytes: &[u8]) -> CrashDisk {
     disk
 }
 
-/// The records that begin a log of an official etcd.
 fn official() -> Encoder {
     let mut log = Encoder::new(0);
     log.checksum();
@@ -33,7 +31,6 @@ fn official() -> Encoder {
     log
 }
 
-/// The records that begin a log of ours.
 fn ours() -> Encoder {
     let mut log = official();
     log.checksum();
@@ -51,29 +48,29 @@ fn committed(index: u64) -> HardState {
 fn damage(disk: &CrashDisk) -> (u64, Damage) {
     match open(disk, Path::new(DIRECTORY), OPTIONS).err() {
         Some(WalError::Damaged { offset, damage, .. }) => (offset, damage),
-        Some(other) => panic!("another error: {other}"),
-        None => panic!("the log was opened"),
+        Some(other) => panic!("unexpected error: {other}"),
+        None => panic!("opening a corrupt WAL succeeded"),
     }
 }
 
 #[test]
 fn every_flipped_bit_is_noticed_or_harmless() {
     let disk = CrashDisk::new();
-    let mut history = History::create(&disk, 3).unwrap();
-    while history.counts().cuts == 0 {
-        history.append_entries(2, 180);
-        history.commit_all();
-        history.run_all().unwrap();
+    let mut wal = History::create(&disk, 3).unwrap();
+    while wal.counts().cuts == 0 {
+        wal.append_entries(2, 180);
+        wal.commit_all();
+        wal.run_all().unwrap();
     }
     for _ in 0..3 {
-        history.append_entries(1, 0);
-        history.append_entries(2, 270);
-        history.commit_all();
-        history.run_all().unwrap();
+        wal.append_entries(1, 0);
+        wal.append_entries(2, 270);
+        wal.commit_all();
+        wal.run_all().unwrap();
     }
-    history.flush();
-    history.run_all().unwrap();
-    drop(history);
+    wal.flush();
+    wal.run_all().unwrap();
+    drop(wal);
     let whole = read(&disk, Path::new(DIRECTORY)).unwrap();
     for name in super::list_segments(&disk, Path::new(DIRECTORY)).unwrap() {
         let bytes = disk.contents(&path(name));
@@ -82,7 +79,7 @@ fn every_flipped_bit_is_noticed_or_harmless() {
             flipped[at / 8] ^= 1 << (at % 8);
             disk.put(&path(name), &flipped);
             match read(&disk, Path::new(DIRECTORY)) {
-                Ok(recovered) => assert!(recovered == whole, "{name}: bit {at} lost something"),
+                Ok(recovered) => assert!(recovered == whole, "{name}: bit {at} changed the recovered state"),
                 Err(WalError::Damaged { .. }) => {}
                 Err(other) => panic!("{name}: bit {at}: {other}"),
             }
@@ -111,7 +108,8 @@ fn torn_tail_is_copied_and_cut() {
     assert_eq!(disk.contents(&repair.file).len(), good);
 }
 
-/// Found by simulation: the length of a file came back from a crash within the padding.
+/// A power loss can leave the file's length inside the last record's padding. The record looks complete, but
+/// this is a torn tail and must not be rejected as corruption.
 #[test]
 fn file_that_ends_within_the_padding_is_torn() {
     let mut log = ours();
@@ -139,7 +137,7 @@ fn torn_group_with_its_first_sector_lost_is_cut() {
     log.checksum();
     log.entry(&entry(1, 1, 400));
     let good = log.length().next_multiple_of(SECTOR_BYTES);
-    // Another group that begins a sector, so that the first is whole.
+    // Start the second group on a sector boundary, so that the first stays intact.
     let mut bytes = log.take_bytes();
     assert!(bytes.len() < good);
     bytes.resize(good, 0);
@@ -155,11 +153,11 @@ fn torn_group_with_its_first_sector_lost_is_cut() {
     assert!(opened.repair.is_some());
 }
 
-/// A lost sector with records behind it: `groups` says whether each has its checksum record.
-fn hole(mut log: Encoder, groups: bool) -> (Vec<u8>, u64) {
+/// Returns the file and the damaged record's offset. With `separate_groups`, each entry is its own group.
+fn hole(mut log: Encoder, separate_groups: bool) -> (Vec<u8>, u64) {
     let mut at = 0;
     for index in 1..5 {
-        if groups {
+        if separate_groups {
             log.checksum();
         }
         if index == 2 {
@@ -183,19 +181,19 @@ fn hole_with_later_groups_behind_it_is_refused() {
     assert_eq!(
         disk.contents(&path(SegmentName::FIRST)),
         bytes,
-        "the file was touched"
+        "the file must not be modified"
     );
 }
 
 #[test]
 fn hole_in_a_group_that_was_reported_is_refused() {
     let disk = CrashDisk::new();
-    let mut history = History::create(&disk, 3).unwrap();
+    let mut wal = History::create(&disk, 3).unwrap();
     for _ in 0..2 {
-        history.append_entries(1, 1200);
-        history.run_all().unwrap();
+        wal.append_entries(1, 1200);
+        wal.run_all().unwrap();
     }
-    drop(history);
+    drop(wal);
     let mut bytes = disk.contents(&path(SegmentName::FIRST));
     bytes[SECTOR_BYTES..2 * SECTOR_BYTES].fill(0);
     disk.put(&path(SegmentName::FIRST), &bytes);
@@ -233,7 +231,7 @@ fn official_log_gets_a_checksum_record_once() {
     }
 }
 
-/// Records behind the head of a log, and what they must say or why they are refused.
+/// Replays a WAL that consists of the file head and `records`.
 fn check(records: impl FnOnce(&mut Encoder), expected: Result<Recovered, Damage>) {
     let mut log = official();
     records(&mut log);
@@ -295,7 +293,7 @@ fn snapshot_from_the_leader_may_lie_beyond_the_log() {
         },
         Ok(recovered(committed(50), (50, 1), vec![51])),
     );
-    // The crash came before the state: the snapshot does not count yet.
+    // Crash before the hard state: the snapshot is not committed and is ignored.
     check(
         |log| {
             log.entry(&entry(1, 1, 9));
@@ -321,8 +319,8 @@ fn snapshot_record_of_a_torn_group_never_counts() {
 
 #[test]
 fn what_a_snapshot_from_the_leader_contradicts_is_let_go() {
-    // The log held entries of an old term that were never committed; the leader's log went another
-    // way and is known from index 2 of term 3 on.
+    // The WAL still holds uncommitted entries of an old term past the snapshot's index. They must not
+    // reappear after a restart as if they followed the snapshot.
     let snapshot = Snapshot {
         index: Some(2),
         term: Some(3),
@@ -376,7 +374,7 @@ fn what_raft_never_writes_is_refused() {
     let contradiction = |text| Err(Damage::Contradiction(text));
     check(
         |log| log.state(&committed(1)),
-        contradiction("the commit index lies beyond the last entry"),
+        contradiction("commit index is beyond the last entry"),
     );
     check(
         |log| {
@@ -384,7 +382,7 @@ fn what_raft_never_writes_is_refused() {
             log.state(&committed(1));
             log.entry(&entry(1, 1, 9));
         },
-        contradiction("an entry at or below the commit index"),
+        contradiction("entry overwrites a committed index"),
     );
     check(
         |log| {
@@ -397,7 +395,7 @@ fn what_raft_never_writes_is_refused() {
                 ..HardState::default()
             });
         },
-        contradiction("the term falls"),
+        contradiction("term decreased"),
     );
 }
 
@@ -419,7 +417,7 @@ proptest! {
         length in 0_usize..64,
     ) {
         let _ = open(&disk_with(&bytes), Path::new(DIRECTORY), OPTIONS);
-        // The same behind a good head, and with pieces of a good log in wrong places.
+        // Also splice the bytes, and a misplaced part of a valid WAL, into a valid WAL.
         let mut log = ours();
         (1..8).for_each(|index| log.entry(&entry(1, index, 150)));
         let mut mixed = log.take_bytes();

@@ -1,4 +1,4 @@
-//! A log under random use, and what it must remember, kept in a plain list.
+//! Test harness: drives a WAL with a random workload and models the records that it must recover.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -8,7 +8,7 @@ use kvorum_proto::ids::{ClusterId, LogIndex, MemberId};
 use super::super::*;
 use crate::vfs::crash_disk::{CrashDisk, Dice};
 
-/// Small enough that a short history crosses several files.
+/// Small enough that a short workload spans several files.
 pub(super) const OPTIONS: Options = Options {
     segment_bytes: 4096,
     ahead_bytes: 2048,
@@ -21,7 +21,6 @@ pub(super) const METADATA: Metadata = Metadata {
     cluster: ClusterId(0xcdf8_1819_4e3a_8c32),
 };
 
-/// One thing that was asked to be remembered.
 #[derive(Clone, Debug)]
 enum Record {
     Entry(Entry),
@@ -29,7 +28,7 @@ enum Record {
     Snapshot(Snapshot),
 }
 
-/// A normal entry with data of this many bytes; none without.
+/// `data` is `None` if `data_bytes` is 0.
 pub(super) fn entry(term: u64, index: u64, data_bytes: usize) -> Entry {
     Entry {
         r#type: Some(0),
@@ -43,7 +42,7 @@ pub(super) fn entry(term: u64, index: u64, data_bytes: usize) -> Entry {
     }
 }
 
-/// A log, the jobs it wants done, and the list of all that was appended.
+/// A WAL with its pending jobs and its model.
 pub(super) struct History {
     log: Log,
     executor: Executor<CrashDisk>,
@@ -52,14 +51,14 @@ pub(super) struct History {
     memory: Memory,
 }
 
-/// What survives the crash: in the heads of those who were told.
+/// The appended and acknowledged records. Outlives simulated crashes.
 #[derive(Clone, Default)]
 pub(super) struct Memory {
     dice: Option<Dice>,
     records: Vec<Record>,
-    /// So many of the records were reported durable.
+    /// Number of records reported durable.
     durable: usize,
-    /// Appends not reported: ticket, number of records up to it, whether it asked for durability.
+    /// For each unacknowledged append: its ticket, the record count after it, and whether it needs a sync.
     unreported: VecDeque<(Ticket, usize, bool)>,
     ticket: u64,
     term: u64,
@@ -69,7 +68,7 @@ pub(super) struct Memory {
 }
 
 impl Memory {
-    /// What a log of the first `count` records says.
+    /// The result of replaying the first `count` records.
     fn expected(&self, count: usize) -> (HardState, Snapshot, Vec<Entry>) {
         let mut state = HardState::default();
         let mut snapshot = Snapshot {
@@ -92,7 +91,8 @@ impl Memory {
         (state, snapshot, entries)
     }
 
-    /// Holds what was recovered against what was appended, and goes on from there.
+    /// The recovered state must match a prefix of the appends that includes all durable ones. The model
+    /// continues from that prefix.
     pub(super) fn accept(&mut self, recovered: &Recovered) {
         let found = (
             recovered.hard_state,
@@ -128,18 +128,18 @@ impl Memory {
 impl History {
     pub(super) fn create(disk: &CrashDisk, seed: u64) -> Result<Self, WalError> {
         let opened = create(disk, Path::new("/wal"), METADATA, OPTIONS)?;
-        let memory = Memory {
+        let model = Memory {
             dice: Some(Dice(seed)),
             term: 1,
             ..Memory::default()
         };
-        Ok(Self::new(opened, memory))
+        Ok(Self::new(opened, model))
     }
 
-    /// Opens the log again, or makes it when the crash came before there was one.
-    pub(super) fn open(disk: &CrashDisk, mut memory: Memory) -> Result<Self, WalError> {
+    /// Creates the WAL if the crash happened before it existed.
+    pub(super) fn open(disk: &CrashDisk, mut model: Memory) -> Result<Self, WalError> {
         if !exists(disk, Path::new("/wal"))? {
-            assert_eq!(memory.durable, 0, "a log that reported something is gone");
+            assert_eq!(model.durable, 0, "WAL with acknowledged records is missing");
             return Self::create(disk, 1);
         }
         let before = read(disk, Path::new("/wal"))?;
@@ -148,26 +148,26 @@ impl History {
             before, opened.recovered,
             "reading and opening see the same log"
         );
-        memory.accept(&opened.recovered);
-        Ok(Self::new(opened, memory))
+        model.accept(&opened.recovered);
+        Ok(Self::new(opened, model))
     }
 
-    fn new(opened: Opened<CrashDisk>, memory: Memory) -> Self {
+    fn new(opened: Opened<CrashDisk>, model: Memory) -> Self {
         let Opened {
             log,
             executor,
             background,
             ..
         } = opened;
-        let mut history = Self {
+        let mut wal = Self {
             log,
             executor,
             background,
             jobs: VecDeque::new(),
-            memory,
+            memory: model,
         };
-        history.take_outputs();
-        history
+        wal.take_outputs();
+        wal
     }
 
     pub(super) fn into_memory(self) -> Memory {
@@ -184,78 +184,78 @@ impl History {
 
     /// One random append or job.
     pub(super) fn step(&mut self) -> Result<(), WalError> {
-        let mut dice = self.memory.dice.take().unwrap_or(Dice(1));
-        match dice.below(12) {
-            0..=2 => self.append_entries(1 + dice.below(3) as u64, dice.below(700)),
+        let mut rng = self.memory.dice.take().unwrap_or(Dice(1));
+        match rng.below(12) {
+            0..=2 => self.append_entries(1 + rng.below(3) as u64, rng.below(700)),
             3 => {
                 self.memory.last -=
-                    dice.below((self.memory.last - self.memory.commit) as usize + 1) as u64;
+                    rng.below((self.memory.last - self.memory.commit) as usize + 1) as u64;
                 self.memory.term += 1;
-                self.append_entries(1, dice.below(20));
+                self.append_entries(1, rng.below(20));
             }
             4 => self.commit_all(),
             5 => {
                 self.snapshot();
-                if dice.below(2) == 0 {
+                if rng.below(2) == 0 {
                     self.run_all()?;
                     self.release();
                 }
             }
             6..=11 => {
                 if !self.jobs.is_empty() {
-                    let choice = dice.below(self.jobs.len());
+                    let choice = rng.below(self.jobs.len());
                     self.run(choice)?;
                 }
             }
-            _ => unreachable!("the dice stay below twelve"),
+            _ => unreachable!("random number is below 12"),
         }
-        self.memory.dice = Some(dice);
+        self.memory.dice = Some(rng);
         Ok(())
     }
 
     pub(super) fn append_entries(&mut self, count: u64, data_bytes: usize) {
-        let memory = &mut self.memory;
+        let model = &mut self.memory;
         let entries: Vec<_> = (1..=count)
-            .map(|number| entry(memory.term, memory.last + number, data_bytes))
+            .map(|number| entry(model.term, model.last + number, data_bytes))
             .collect();
-        memory.last += count;
+        model.last += count;
         let state = HardState {
-            term: Some(memory.term),
+            term: Some(model.term),
             vote: Some(METADATA.node.0),
-            commit: Some(memory.commit),
+            commit: Some(model.commit),
         };
         self.append(Some(state), entries);
     }
 
     pub(super) fn commit_all(&mut self) {
-        let memory = &mut self.memory;
-        memory.commit = memory.last;
+        let model = &mut self.memory;
+        model.commit = model.last;
         let state = HardState {
-            term: Some(memory.term),
+            term: Some(model.term),
             vote: Some(METADATA.node.0),
-            commit: Some(memory.commit),
+            commit: Some(model.commit),
         };
         self.append(Some(state), Vec::new());
     }
 
     pub(super) fn snapshot(&mut self) {
-        let memory = &mut self.memory;
-        if memory.commit == memory.snapshot {
+        let model = &mut self.memory;
+        if model.commit == model.snapshot {
             return;
         }
-        memory.snapshot = memory.commit;
+        model.snapshot = model.commit;
         let snapshot = Snapshot {
-            index: Some(memory.commit),
-            term: Some(memory.term),
+            index: Some(model.commit),
+            term: Some(model.term),
             conf_state: None,
         };
-        memory.records.push(Record::Snapshot(snapshot.clone()));
+        model.records.push(Record::Snapshot(snapshot.clone()));
         let ticket = self.ticket(true);
         self.log.append_snapshot(ticket, &snapshot, None);
         self.take_outputs();
     }
 
-    /// Lets go of what the last snapshot covers, which must have been reported.
+    /// The snapshot record must have been acknowledged.
     pub(super) fn release(&mut self) {
         assert!(self.all_reported());
         self.log.release(LogIndex(self.memory.snapshot));
@@ -320,19 +320,19 @@ impl History {
             match output {
                 Output::Job(job) => self.jobs.push_back(job),
                 Output::Persisted(reported) => {
-                    let memory = &mut self.memory;
-                    while let Some((_, records, durable)) = memory
+                    let model = &mut self.memory;
+                    while let Some((_, records, durable)) = model
                         .unreported
                         .pop_front_if(|(ticket, ..)| *ticket <= reported)
                     {
                         if durable {
-                            memory.durable = records;
+                            model.durable = records;
                         }
                     }
                 }
             }
         }
-        assert!(self.jobs.len() <= 2, "one job of each lane");
+        assert!(self.jobs.len() <= 2, "at most one job per lane");
         self.log.check_invariants();
     }
 }
