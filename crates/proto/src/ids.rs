@@ -1,4 +1,4 @@
-//! Numbers with a meaning: two bare integers side by side are a bug in waiting.
+//! Newtypes that keep IDs, indexes and terms from being mixed up.
 
 use std::fmt;
 use std::time::Duration;
@@ -30,7 +30,7 @@ number!(
     LeaseId(i64), "{:x}"
 );
 number!(
-    /// A position in the raft log; the first entry has 1, and 0 stands before it.
+    /// A position in the Raft log. The first entry has index 1.
     LogIndex(u64), "{}"
 );
 number!(
@@ -42,13 +42,13 @@ number!(
     RequestId(u64), "{:x}"
 );
 
-/// A point in monotonic time, as the time since some fixed origin (the start of the process, or
-/// of the simulated world). Machines are given it with each call; they never ask for it.
+/// A monotonic timestamp, relative to the start of the process or simulation. State machines receive it as an
+/// input instead of reading a clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Moment(pub Duration);
 
 impl Moment {
-    /// The time from `earlier` to here; zero when `earlier` is later.
+    /// The time elapsed since `earlier`, or zero if that is later.
     pub fn since(self, earlier: Self) -> Duration {
         self.0.saturating_sub(earlier.0)
     }
@@ -57,7 +57,7 @@ impl Moment {
 impl std::ops::Add<Duration> for Moment {
     type Output = Self;
 
-    /// Saturates: a deadline too far to be written down is never reached.
+    /// Saturates, so an overflowing deadline never fires.
     fn add(self, span: Duration) -> Self {
         Self(self.0.saturating_add(span))
     }

@@ -1,9 +1,8 @@
-//! The wire types of etcd: what travels to clients and peers and what lies on disk.
+//! etcd's protobuf types for clients, peers and files.
 //!
-//! The modules are generated from `proto/*.proto` by `cargo xtask codegen` and named after the
-//! protobuf packages, which are etcd's. Nothing here decides anything; [`ids`] gives the numbers
-//! that pass between crates a type each. [`address`] and [`list`] read what people and scripts
-//! write: the same in the server, the client library and every tool.
+//! `cargo xtask codegen` generates one module per protobuf package from `proto/*.proto`. [`ids`] has newtypes
+//! for IDs and indexes. [`address`] and [`list`] parse user input consistently for the server, the client
+//! library and the tools.
 
 pub mod address;
 pub mod ids;

@@ -1,20 +1,20 @@
-//! Comma-separated lists, the way people and scripts write them.
+//! Lenient parsing of comma-separated lists.
 //!
-//! etcd splits a list at its commas and uses the parts as they are. But a loop leaves a comma at the end, an environment
-//! file keeps its quotes, and a YAML block its line ends. None of that can be part of an address, a host or the name of a
-//! cipher suite, so it is removed here, for every list alike. What is left of an item is the caller's to check.
+//! etcd only splits at commas. In practice, shell loops leave trailing commas, environment files keep quotes,
+//! and YAML blocks keep newlines. None of these can be part of an address or a cipher suite name, so they are
+//! stripped. The caller validates the items.
 
-/// Quotes that people type and that editors put in their place.
+/// Includes the typographic quotes that editors substitute.
 const QUOTES: [char; 8] = ['"', '\'', '`', '“', '”', '„', '‘', '’'];
-/// Characters without width, which travel with copied text: byte-order mark, zero-width space, joiners, left-to-right
-/// and right-to-left marks.
+/// Zero-width characters found in pasted text: byte-order mark, zero-width space, joiners and direction
+/// marks.
 const INVISIBLE: [char; 6] = [
     '\u{feff}', '\u{200b}', '\u{200c}', '\u{200d}', '\u{200e}', '\u{200f}',
 ];
 
-/// The items of a list in their order, without the quotes and blanks around them and without empty ones.
+/// Splits a list, trims quotes and whitespace from each item, and skips empty items.
 ///
-/// Commas and line ends separate items. Blanks do not: `10.0.0. 2` is a typing mistake, not a list.
+/// Commas and newlines separate items. Spaces do not: `10.0.0. 2` is a typo, not a list.
 ///
 /// ```
 /// use kvorum_proto::list::items;
@@ -26,7 +26,7 @@ pub fn items(text: &str) -> Vec<&str> {
     parts.map(bare).filter(|item| !item.is_empty()).collect()
 }
 
-/// A text without the quotes and blanks around it.
+/// Trims surrounding quotes, whitespace and zero-width characters.
 #[must_use]
 pub fn bare(text: &str) -> &str {
     text.trim_matches(|character: char| {
@@ -34,7 +34,7 @@ pub fn bare(text: &str) -> &str {
     })
 }
 
-/// A list in JSON (`["a","b"]`) without its brackets. Others keep theirs: `[::1]:1,[::1]` begins and ends with one too.
+/// Strips the brackets of `["a","b"]`, but not those of `[::1]:1,[::1]`.
 fn without_brackets(text: &str) -> &str {
     let inner = text.trim().strip_prefix('[');
     let inner = inner.and_then(|inner| inner.strip_suffix(']'));

@@ -1,11 +1,10 @@
 //! Hosts: IPv4 addresses, IPv6 addresses in brackets, and names.
 //!
-//! A name is one that a resolver may know: labels of letters, digits, `_` and `-`, no `-` at the ends of a label, at most
-//! 63 characters each and 253 together, with or without a dot at the end. Letters that are not ASCII are those of an
-//! internationalised name, which resolvers take in its `xn--` form. Digits and dots alone are an IPv4 address or a typing
-//! mistake.
+//! A name must be valid for DNS: labels of letters, digits, `_` and `-`, no `-` at either end of a label, at
+//! most 63 characters per label and 253 in total, and an optional trailing dot. Non-ASCII labels are
+//! converted to their `xn--` form. A host of only digits and dots must be an IPv4 address.
 //!
-//! The texts of errors are those of Go's URLs where Go refuses a host too; it accepts more, which no resolver knows.
+//! Error texts match Go's where Go also rejects the host. Go accepts some hosts that can never resolve.
 //!
 //! Source: go1.26 `net/url/url.go` (`parseHost`), `net/dnsclient.go` (`isDomainName`); RFC 3986, RFC 6874, RFC 3492.
 
@@ -14,16 +13,15 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use super::punycode;
 
-/// Longest name, in characters, without a dot at its end.
+/// Excludes a trailing dot.
 const NAME_LENGTH_MAX: usize = 253;
-/// Longest part of a name between two dots, in characters.
 const LABEL_LENGTH_MAX: usize = 63;
-/// What Go's URLs refuse in a host; it is told before anything else is.
+/// Characters that Go rejects in a host. They are reported first, to match its errors.
 const REFUSED_BY_GO: &str = " {}|\\^`";
-/// What to do about `::1:2379`, which is an address as a whole.
+/// Hint for `::1:2379`, which parses as an IPv6 address without a port.
 const BRACKETS_MISSING: &str = ": an IPv6 address needs brackets, as in [::1]:2379";
 
-/// A host that can be asked for.
+/// A validated host name or IP address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Host {
     written: String,
@@ -31,10 +29,11 @@ pub struct Host {
 }
 
 impl Host {
-    /// Reads the host of a URL. An IPv6 address stands in brackets; its zone follows `%25` or, as people write it, `%`.
+    /// Parses the host of a URL. An IPv6 address must be in brackets, and its zone may follow `%25` or a
+    /// plain `%`.
     ///
     /// # Errors
-    /// What is wrong with the text.
+    /// A description of the problem.
     pub fn parse(text: &str) -> Result<Self, String> {
         match text.strip_prefix('[') {
             Some(inner) => {
@@ -45,13 +44,13 @@ impl Host {
         }
     }
 
-    /// The host as a resolver takes it: an address without brackets, or a name in ASCII.
+    /// The host for a resolver: an address without brackets, or an ASCII name.
     #[must_use]
     pub fn resolvable(&self) -> &str {
         &self.resolvable
     }
 
-    /// The host as a URL writes it, with brackets around an IPv6 address.
+    /// The host in URL form, with brackets around an IPv6 address.
     #[must_use]
     pub fn written(&self) -> &str {
         &self.written
@@ -93,9 +92,9 @@ fn name_or_ipv4(text: &str) -> Result<Host, String> {
     let name = unescaped(text)?;
     let is_legal =
         |character: char| character.is_alphanumeric() || matches!(character, '-' | '_' | '.');
-    let refused = name.find(|character| REFUSED_BY_GO.contains(character));
-    let refused = refused.or_else(|| name.find(|character| !is_legal(character)));
-    if let Some(character) = refused.and_then(|place| name[place..].chars().next()) {
+    let invalid = name.find(|character| REFUSED_BY_GO.contains(character));
+    let invalid = invalid.or_else(|| name.find(|character| !is_legal(character)));
+    if let Some(character) = invalid.and_then(|index| name[index..].chars().next()) {
         return Err(invalid_character(character));
     }
     let is_numeric = |character: char| character.is_ascii_digit() || character == '.';
@@ -114,9 +113,9 @@ fn name_or_ipv4(text: &str) -> Result<Host, String> {
     })
 }
 
-/// The name with each label in ASCII; none if a resolver would not look it up.
+/// Returns `None` if the name is not valid for DNS.
 fn ascii_name(name: &str) -> Option<String> {
-    // Before any work is done for each letter.
+    // Check the length first, because Punycode encoding is quadratic.
     if name.chars().count() > NAME_LENGTH_MAX + 1 {
         return None;
     }
@@ -135,12 +134,12 @@ fn invalid_character(character: char) -> String {
     format!("invalid character {:?} in host name", character.to_string())
 }
 
-/// Resolves escapes such as `%C3%BC`. In hosts only bytes that are not ASCII are written so.
+/// Only non-ASCII bytes may be percent-encoded in a host.
 fn unescaped(text: &str) -> Result<String, String> {
     unescaped_where(text, |byte| !byte.is_ascii())
 }
 
-/// Resolves escapes, of which each byte has to be allowed.
+/// Fails on an escaped byte for which `is_allowed` is false.
 pub(super) fn unescaped_where(text: &str, is_allowed: fn(u8) -> bool) -> Result<String, String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text;
@@ -159,7 +158,6 @@ pub(super) fn unescaped_where(text: &str, is_allowed: fn(u8) -> bool) -> Result<
     String::from_utf8(bytes).map_err(|_| format!("{text:?} is not UTF-8"))
 }
 
-/// Writes letters that are not ASCII as URLs do.
 fn escaped(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for byte in text.bytes() {
@@ -173,20 +171,20 @@ fn escaped(text: &str) -> String {
     escaped
 }
 
-/// A host with or without a port, as it stands behind the `//` of a URL or on its own.
+/// A host with an optional port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Authority {
-    /// The host; its texts are empty when there is none.
+    /// The host. May be empty.
     pub host: Host,
-    /// The digits behind the colon: a number up to 65535, or empty. `None` without a colon.
+    /// A number up to 65535, or empty. `None` if there is no colon.
     pub port: Option<String>,
 }
 
 impl Authority {
-    /// Reads `host`, `host:port` or `[address]:port`.
+    /// Parses `host`, `host:port` or `[address]:port`.
     ///
     /// # Errors
-    /// What is wrong with the text.
+    /// A description of the problem.
     pub fn parse(text: &str) -> Result<Self, String> {
         let host_end = if text.starts_with('[') {
             text.rfind(']').ok_or("missing ']' in host")? + 1
@@ -205,7 +203,7 @@ impl Authority {
             return Err(format!("invalid port {rest:?} after host{hint}"));
         }
         if !text.starts_with('[') {
-            // Go shows three characters of a wrong escape, even where they reach into the port.
+            // Go quotes three characters of a bad escape, even if they extend into the port.
             unescaped(text)?;
         }
         Ok(Self {
@@ -264,7 +262,7 @@ mod tests {
         assert!(Host::parse(&(longest + "b")).is_err());
     }
 
-    /// Those above the empty line are refused by Go as well, with the same words.
+    /// Where Go also rejects a host, the error text is the same.
     #[test]
     fn mistakes_and_what_templates_leave_are_refused_by_name() {
         for (text, error) in [

@@ -1,8 +1,8 @@
-//! Addresses of members: the one place that says which hosts and URLs there are.
+//! Parsing and validation of hosts and URLs.
 //!
-//! A member URL that nobody can dial costs a cluster its quorum, and official members end when they find one in their
-//! log. So everything that takes an address from outside (flags, requests, discovery, clients) reads it here, before it
-//! gets anywhere. What a log already holds is applied as it stands.
+//! An unreachable member URL can cost a cluster its quorum, and etcd members exit on an unparsable one in
+//! their log. All addresses from flags, requests, discovery and clients are therefore validated here first.
+//! URLs already in the log are applied unchanged.
 
 mod host;
 mod punycode;

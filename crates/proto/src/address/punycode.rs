@@ -1,4 +1,4 @@
-//! Labels of internationalised names in the ASCII form that resolvers take.
+//! Punycode encoding of internationalised domain labels.
 //!
 //! Source: RFC 3492, sections 5 (the parameters), 6.1 and 6.3; RFC 5890 (`xn--`).
 
@@ -10,7 +10,7 @@ const DAMP: u32 = 700;
 const INITIAL_BIAS: u32 = 72;
 const INITIAL_CODE: u32 = 128;
 
-/// The label as it is where it is ASCII, and else encoded, in lower case. None: too long to be encoded.
+/// ASCII labels are unchanged; others are lower-cased and encoded. Returns `None` on overflow.
 pub(super) fn label(label: &str) -> Option<String> {
     if label.is_ascii() {
         return Some(label.to_owned());
@@ -29,7 +29,7 @@ fn encoded(letters: &[char]) -> Option<String> {
     let (mut code, mut delta, mut bias) = (INITIAL_CODE, 0_u32, INITIAL_BIAS);
     let mut done = plain;
     while done < length {
-        // The codes rise; each step says how far, and at which place the next letter belongs.
+        // Code points are handled in ascending order. Each delta encodes both the increase and the position.
         let codes = letters.iter().map(|letter| u32::from(*letter));
         let next = codes.clone().filter(|other| *other >= code).min()?;
         delta = delta.checked_add((next - code).checked_mul(done + 1)?)?;
@@ -51,10 +51,10 @@ fn encoded(letters: &[char]) -> Option<String> {
     Some(text)
 }
 
-/// Appends a number whose digits have weights that depend on the bias.
+/// Appends a generalized variable-length integer (RFC 3492, section 3.3).
 fn push_number(text: &mut String, mut number: u32, bias: u32) {
     let digit = |value: u32| char::from_digit(value, BASE).unwrap_or_default();
-    // Letters come before figures in this alphabet.
+    // Punycode puts letters before digits.
     let digit = |value: u32| match value {
         0..26 => digit(value + 10),
         _ => digit(value - 26),

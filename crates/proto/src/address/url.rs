@@ -1,12 +1,11 @@
-//! URLs of listeners and members, as etcd's flags and requests write them.
+//! Listener and member URLs in etcd's syntax.
 //!
 //! Four schemes exist: `http` and `https` name a host and a port, `unix` and `unixs` a socket
 //! file. `unix://localhost:20000` is the file `localhost:20000` in the working directory,
 //! `unix:///run/etcd.sock` an absolute path.
 //!
-//! The text of a URL is part of a member's identity (its id is a hash of its peer URLs), so a URL
-//! prints as official members print it: the scheme in lower case, letters that are not ASCII
-//! escaped, the rest as given. Only a slash at the end, which official members refuse, is dropped.
+//! A member's ID is a hash of its peer URLs, so URLs must print exactly as in etcd: scheme in lower case,
+//! non-ASCII characters escaped, the rest as given. A trailing slash, which etcd rejects, is dropped.
 //!
 //! Source: v3.7.1 `client/pkg/types/urls.go` (`NewURLs`); go1.26 `net/url/url.go` (`Parse`,
 //! `String`), `net/ipsock.go` (`SplitHostPort`).
@@ -18,7 +17,7 @@ use std::net::IpAddr;
 use super::host::{Authority, unescaped_where};
 use crate::list;
 
-/// How a URL is reached.
+/// A URL's transport.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scheme {
     /// TCP without TLS.
@@ -32,7 +31,7 @@ pub enum Scheme {
 }
 
 impl Scheme {
-    /// The scheme as a URL writes it.
+    /// The scheme's name in lower case.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -56,38 +55,37 @@ impl Scheme {
 
 /// A URL of a listener or a member.
 ///
-/// Invariant: with `http` and `https` there is a port, if only an empty one, and no path.
+/// An `http` or `https` URL always has a port, which may be empty, and no path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Url {
     scheme: Scheme,
-    /// What follows the colon behind the scheme.
+    /// The text after `scheme:`.
     written: String,
-    /// As a resolver takes it; empty for every address of this machine. The first part of a socket
-    /// file's name for `unix` and `unixs`.
+    /// In resolver form; empty means all local addresses. For Unix sockets, the first part of the file name.
     host: String,
     /// Digits, or empty.
     port: String,
-    /// What to bind or dial.
+    /// The address to bind or dial.
     address: String,
 }
 
-/// Why a URL was refused; the text is what etcd prints where etcd refuses it too.
+/// Reasons a URL is rejected. The texts match etcd's where etcd also rejects it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UrlError {
-    /// The text has not the shape of a URL, or its host cannot exist.
+    /// The URL or its host is malformed.
     Syntax {
         /// The text as it was given.
         url: String,
         /// What is wrong with it.
         reason: String,
     },
-    /// The scheme is none of the four.
+    /// The scheme is missing or unsupported.
     Scheme(String),
     /// An `http` or `https` URL without a port.
     HostPort(String),
-    /// An `http` or `https` URL with something behind the port.
+    /// An `http` or `https` URL with a path, query or fragment.
     Path(String),
-    /// A member URL without a host, which every other member would take for its own machine.
+    /// A member URL without a host, which each peer would interpret as its own machine.
     EmptyHost(String),
 }
 
@@ -110,11 +108,10 @@ impl fmt::Display for UrlError {
 impl Error for UrlError {}
 
 impl Url {
-    /// Reads one URL; blanks around it are ignored.
+    /// Parses a URL, ignoring surrounding whitespace.
     ///
     /// # Errors
-    /// The text is not a URL of one of the four schemes in the form etcd demands, or names a host
-    /// that cannot exist.
+    /// If the scheme is unsupported or the URL or its host is malformed.
     pub fn parse(text: &str) -> Result<Self, UrlError> {
         let text = text.trim();
         let syntax = |reason: &str| UrlError::Syntax {
@@ -136,7 +133,7 @@ impl Url {
         let hierarchy = rest.strip_prefix("//").unwrap_or("");
         let authority_end = hierarchy.find(['/', '?', '#']).unwrap_or(hierarchy.len());
         let (authority, path) = hierarchy.split_at(authority_end);
-        // A user is of no use to etcd, and no hindrance.
+        // etcd accepts and ignores user info.
         let (user, authority) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));
         let address = Authority::parse(authority).map_err(|reason| syntax(&reason))?;
         let Some(port) = address.port else {
@@ -155,17 +152,17 @@ impl Url {
         })
     }
 
-    /// The name of a socket file: a path, or behind `//` a name without one, to which the rules of hosts and ports
-    /// apply as far as official members apply them.
+    /// Accepts an absolute path, or a relative name after `//`. As in etcd, some host and port rules apply to
+    /// the latter.
     fn of_socket(scheme: Scheme, text: &str) -> Result<Self, String> {
         let name = text.strip_prefix("//").unwrap_or(text);
         if name.is_empty() || !text.starts_with('/') {
-            return Err("no name of a socket file".to_owned());
+            return Err("missing socket file name".to_owned());
         }
         let (authority, _) = name.split_at(name.find('/').unwrap_or(name.len()));
-        let refused = |character: char| " {}|\\^`%".contains(character);
-        if let Some(place) = authority.find(refused) {
-            let character = &authority[place..=place];
+        let is_invalid = |character: char| " {}|\\^`%".contains(character);
+        if let Some(index) = authority.find(is_invalid) {
+            let character = &authority[index..=index];
             return Err(format!("invalid character {character:?} in host name"));
         }
         let (host, port) = authority.rsplit_once(':').unwrap_or((authority, ""));
@@ -181,8 +178,7 @@ impl Url {
         })
     }
 
-    /// Reads one URL at which others are to reach a member: besides what [`Url::parse`] demands it
-    /// has a host and a port.
+    /// Parses an advertised member URL. Unlike [`Url::parse`], requires a non-empty host and port.
     ///
     /// # Errors
     /// As [`Url::parse`], and a missing host or port.
@@ -200,10 +196,10 @@ impl Url {
         Ok(url)
     }
 
-    /// Reads a list, sorted by text; see [`list::items`] for its forms.
+    /// Parses a list of URLs and sorts it. See [`list::items`] for the syntax.
     ///
     /// # Errors
-    /// The first item that is not a URL; a list without any.
+    /// If an item is invalid or the list is empty.
     pub fn parse_list(text: &str) -> Result<Vec<Self>, UrlError> {
         let items = list::items(text);
         if items.is_empty() {
@@ -215,7 +211,7 @@ impl Url {
         Ok(urls)
     }
 
-    /// A TCP URL of a host and a port, without TLS for [`Scheme::Http`].
+    /// Builds a TCP URL from an IP address and a port.
     #[must_use]
     pub fn tcp(scheme: Scheme, host: IpAddr, port: &str) -> Self {
         let host = host.to_string();
@@ -229,13 +225,13 @@ impl Url {
         }
     }
 
-    /// How the URL is reached.
+    /// The URL's scheme.
     #[must_use]
     pub fn scheme(&self) -> Scheme {
         self.scheme
     }
 
-    /// Whether connections carry TLS.
+    /// Whether connections use TLS.
     #[must_use]
     pub fn is_tls(&self) -> bool {
         matches!(self.scheme, Scheme::Https | Scheme::Unixs)
@@ -247,7 +243,7 @@ impl Url {
         self.scheme.is_unix()
     }
 
-    /// What to bind or dial: `host:port`, or the name of the socket file.
+    /// The address to bind or dial: `host:port` or a socket path.
     #[must_use]
     pub fn address(&self) -> String {
         self.address.clone()
