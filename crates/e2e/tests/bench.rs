@@ -142,12 +142,12 @@ fn every_load_through_closed_doors(subject: Subject) {
             &[&user[..], &["--cacert", &ca]].concat(),
             "CertificateRequired",
         ),
-        (&paths[..], "refused all: etcdserver: permission denied"),
+        (&paths[..], "all requests failed: etcdserver: permission denied"),
         (
             &[&paths[..], &["--user", "root:wrong"]].concat(),
             "authentication failed",
         ),
-        (&["--user", "root"], "--user is name:password"),
+        (&["--user", "root"], "--user must have the form name:password"),
         (&["--cert", &cert], "must both be present"),
     ] {
         let outcome = try_bench(&server, "put", flags);
@@ -197,9 +197,9 @@ fn wrong_answers_end_a_run() {
         return;
     };
     for (name, expected_error) in [
-        ("range", "a read of one key found 0 of 0"),
-        ("list", "a list of 0 of 0 keys, expected 10 of 10"),
-        ("txn", "a transaction on a key that exists: succeeded false"),
+        ("range", "expected one key, got 0 with count 0"),
+        ("list", "list returned 0 of 0 keys, expected 10 of 10"),
+        ("txn", "unexpected transaction result: succeeded false"),
     ] {
         let mut command = Command::new(peers::bench());
         command.args([

@@ -217,7 +217,7 @@ fn newer_format_is_refused_by_its_number() {
         &["member/state/format", "format 9999", "newer release"],
     );
     fs::write(&path, "rubbish\n").expect("the file is writable");
-    check_refused(&server, &["member/state/format", "names no format"]);
+    check_refused(&server, &["member/state/format", "has no valid format version"]);
     fs::write(&path, now).expect("the file is writable");
     server.restart();
 }

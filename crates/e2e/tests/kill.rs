@@ -189,9 +189,9 @@ impl Work {
     /// Returns `None` for snapshots, which the client tracks instead.
     fn lines(self) -> Option<(&'static str, &'static str)> {
         match self {
-            Work::Checkpoint => Some(("checkpoint begins", "checkpoint is durable")),
-            Work::Copy => Some(("copy begins", "copy is done")),
-            Work::Compaction => Some(("compaction begins", "finished scheduled compaction")),
+            Work::Checkpoint => Some(("starting checkpoint", "checkpoint is durable")),
+            Work::Copy => Some(("starting segment merge", "finished segment merge")),
+            Work::Compaction => Some(("starting compaction", "finished scheduled compaction")),
             Work::Snapshot => None,
         }
     }

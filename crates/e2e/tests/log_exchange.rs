@@ -253,7 +253,7 @@ fn ours_gives_way_to_an_official_server_on_the_same_directory() {
         put(&official, "before");
         let ours = Server::prepare(Subject::Kvorum, &[]).expect("Kvorum is built");
         let mut second = Process::spawn(&mut ours.command_on(&official.data_directory()));
-        let waits = second.wait_for("taken by another process", 0, LIMIT);
+        let waits = second.wait_for("log is locked by another process", 0, LIMIT);
         assert!(
             waits.is_some(),
             "{subject:?}: {}",

@@ -503,7 +503,7 @@ fn a_directory_with_its_log_elsewhere_goes_out() {
     let outcome = etcdutl(&line);
     assert_eq!(outcome.code, Some(1), "{outcome:?}");
     assert!(
-        outcome.stderr.contains("give the server's --wal-dir"),
+        outcome.stderr.contains("WAL not found; pass --wal-dir"),
         "{outcome:?}"
     );
     let outcome = etcdutl(&[&line[..], &flags].concat());

@@ -98,10 +98,10 @@ fn errors_name_the_endpoint_and_the_remedy_on_a_terminal_alone() {
         output[1].contains(&endpoint) && output[1].contains("refused"),
         "{output:?}"
     );
-    assert!(output[2].contains("does the server run"), "{output:?}");
+    assert!(output[2].contains("server is running"), "{output:?}");
     let outcome = piped(&endpoint, &get);
     assert!(
-        !outcome.stderr.contains("does the server run"),
+        !outcome.stderr.contains("server is running"),
         "{}",
         outcome.stderr
     );
@@ -193,7 +193,7 @@ fn a_password_is_asked_for_twice_and_not_shown(subject: Subject) {
     let login = etcdctl(&endpoint, &["--user=root", "get", "a"]);
     let (code, output) = on_terminal(login, "wrong\n");
     assert_eq!((code, output.contains("wrong")), (Some(2), false), "{output}");
-    let advice = "Is the name and password of --user right?";
+    let advice = "Check the user name and password in --user.";
     assert!(output.contains(advice), "{output}");
 }
 

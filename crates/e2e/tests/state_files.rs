@@ -196,7 +196,7 @@ fn a_scrub_finds_damage_without_being_asked() {
     let (status, _) = server.wait_exit();
     assert_eq!(status.code(), Some(1));
     let log = server.log().join("\n");
-    for word in [&name(&damaged), "a file of the state is damaged", "offset"] {
+    for word in [&name(&damaged), "a checkpoint file is damaged", "offset"] {
         assert!(log.contains(word), "no {word:?} in {log}");
     }
 }
@@ -205,7 +205,7 @@ fn a_scrub_finds_damage_without_being_asked() {
 fn a_damaged_manifest_is_written_anew() {
     let mut server = start();
     let manifest = files(&server, "manifest").remove(0);
-    let text = "the manifest is damaged: it is written anew";
+    let text = "the manifest is damaged; rewriting it";
     let found = || server.logs(text, Duration::ZERO);
     // A checkpoint or merge may replace the manifest before the scrub reads it.
     loop {

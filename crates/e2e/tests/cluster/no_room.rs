@@ -59,8 +59,8 @@ fn a_state_that_does_not_fit_is_refused_until_there_is_room() {
     let log = cluster.folder().join("log").display().to_string();
     cluster.add_flags(member, &["--wal-dir", &log]);
     cluster.launch(member);
-    assert!(cluster.logs(member, "no room for the state", LIMIT));
-    assert!(cluster.logs(0, "no room for the state", LIMIT));
+    assert!(cluster.logs(member, "not enough disk space for the snapshot", LIMIT));
+    assert!(cluster.logs(0, "not enough disk space for the snapshot", LIMIT));
     cluster.put("meanwhile", "v");
     assert_eq!(cluster.must_on(0, &["alarm", "list"]), "");
     assert!(cluster.is_running(member));

@@ -353,16 +353,16 @@ fn what_is_no_state_is_refused_on_the_peer_port() {
     for (snapshot, expected_error) in [
         (
             &b"what is this?"[..],
-            "failed to save KV snapshot (not a state)",
+            "failed to save KV snapshot (not a snapshot stream)",
         ),
         (
             b"KVORUMst\xff\0\0\0",
-            "(form 255 is newer than 1, the newest known)",
+            "(snapshot stream format 255 is newer than the supported format 1)",
         ),
-        (b"KVORUMst\x01\0\0\0", "(the state is cut short)"),
+        (b"KVORUMst\x01\0\0\0", "(snapshot stream is truncated)"),
         (
             b"KVORUMst\x01\0\0\0\x01\xff\xff\xff\xff\0\0\0\0",
-            "(a part has 4294967295 bytes, more than 262144)",
+            "(snapshot part of length 4294967295 exceeds the limit of 262144)",
         ),
         (
             b"KVORUMst\x01\0\0\0\x01\x01\0\0\0\0\0\0\0x",

@@ -281,7 +281,7 @@ fn members_of_ours_send_each_other_their_files() {
     cluster.wait_ready(member);
     let log = cluster.log(member);
     let logged = |text: &str| log.iter().any(|line| line.contains(text));
-    let retried = !logged("request timed out") || logged("answers were lost");
+    let retried = !logged("request timed out") || logged("their outcome is unknown");
     assert!(retried, "the member waited for its publish request to time out");
     cluster.same_hash();
     let sent_files = |other: &usize| {

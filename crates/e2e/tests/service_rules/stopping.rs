@@ -113,7 +113,7 @@ fn assert_stopped(kind: &str, result: &Result<(), Failure>) {
         Err(Failure::Status { code: 14, message }) => {
             assert_eq!(message, "etcdserver: server stopped", "{kind}");
         }
-        Err(Failure::Transport(text)) => assert_ne!(text, "no answer in time", "{kind}"),
+        Err(Failure::Transport(text)) => assert_ne!(text, "timed out waiting for a response", "{kind}"),
         other => panic!("{kind}: {other:?}"),
     }
 }
