@@ -53,7 +53,7 @@ fn mean(average: Duration, sample: Duration, window: u32) -> Duration {
 impl Latency {
     fn with<T>(&self, access: impl FnOnce(&mut Measured) -> T) -> T {
         // Poisoning is harmless: at worst the averages are slightly off.
-        look(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        access(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     pub(crate) fn observe(&self, took: Duration) {

@@ -102,7 +102,7 @@ async fn current_members(member: &Member) -> HttpResponse {
             );
         }
         sleep(REPLAY_PAUSE).await;
-        phase = self::standing(member).await;
+        phase = standing(member).await;
     }
     let mut response = members(member);
     if let Standing::Founds(revision) = phase {

@@ -140,7 +140,7 @@ impl PublishedState {
 
     /// Calls `read` with the latest view, without cloning it.
     pub fn look<R>(&self, read: impl FnOnce(&ReadView) -> R) -> R {
-        look(&self.view.load())
+        read(&self.view.load())
     }
 
     /// Size of the store in bytes, for the quota.

@@ -79,14 +79,14 @@ pub(super) fn time_to_live(
     let make_input = |token, id| Input::TimeToLive { token, id };
     let callback = move |ttl| {
         if !request.keys {
-            return reply.run(move || answer(ttl, Vec::new()));
+            return reply.run(move || respond(ttl, Vec::new()));
         }
         member.inspect(move |core, _| {
             let grant = core.apply().grants().lease(id);
             let keys = grant
                 .map(|grant| grant.keys().cloned().collect())
                 .unwrap_or_default();
-            reply.run(move || answer(ttl, keys));
+            reply.run(move || respond(ttl, keys));
         });
     };
     let waiter = LeaseWaiter::Other(Box::new(callback));

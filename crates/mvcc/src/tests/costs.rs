@@ -75,7 +75,7 @@ fn a_page_costs_its_length_and_a_count_nothing_however_much_there_is() {
             assert_eq!((pairs, counted), (PAGE, count));
             assert!(
                 // A descending scan must skip the keys created after the revision.
-                looked_at <= PAGE + BESIDE_THE_PAGE + 2 * written_since,
+                visited <= PAGE + BESIDE_THE_PAGE + 2 * written_since,
                 "{visited} entries for a page of {PAGE}"
             );
         }

@@ -17,8 +17,8 @@ fn listed(id: u64, first: i64, last: i64) -> Listed {
         id: SegmentId(id),
         file_bytes: 4096 + id,
         checksum: 0xdead_beef,
-        first: place(first),
-        last: place(last),
+        first: revision(first),
+        last: revision(last),
     }
 }
 

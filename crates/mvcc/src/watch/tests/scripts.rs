@@ -86,7 +86,7 @@ fn run(world: &mut World, command: &str, output: &mut String) {
     match verb {
         "open" => world.step(Input::StreamOpened {
             stream: stream(),
-            window: room(1 << 30),
+            window: amount(1 << 30),
             requires_leader: words.contains(&"leader"),
         }),
         "close" => world.step(Input::StreamClosed { stream: stream() }),
@@ -110,7 +110,7 @@ fn run(world: &mut World, command: &str, output: &mut String) {
         "progress" => world.step(Input::Progress { stream: stream() }),
         "sent" => world.step(Input::Room {
             stream: stream(),
-            gone: room(0),
+            gone: amount(0),
         }),
         "txn" => world.publish(&changes(&words)),
         "unreported" => drop(world.change(&changes(&words))),
