@@ -1,0 +1,31 @@
+#!/bin/sh
+# Never starts or restarts the service. A start before configuration would create
+# a single-member cluster, and unattended upgrades could restart a quorum at once.
+set -e
+
+# dpkg passes an action and the previous version, rpm the number of installed versions.
+case "$1:${2:-}" in
+configure:) upgrade=false settings=/etc/default/kvorum ;;
+1:) upgrade=false settings=/etc/sysconfig/kvorum ;;
+configure:* | [2-9]:) upgrade=true ;;
+*) exit 0 ;;
+esac
+
+systemd-sysusers kvorum.conf
+if command -v systemd-tmpfiles >/dev/null; then
+  systemd-tmpfiles --create kvorum.conf
+fi
+if [ -d /run/systemd/system ]; then
+  systemctl daemon-reload || true
+fi
+
+if "$upgrade"; then
+  echo "Kvorum was not restarted. Run 'systemctl restart kvorum' on one member at a time."
+  exit 0
+fi
+echo "Kvorum is installed but not running. Edit $settings, then run 'systemctl enable --now kvorum'."
+if [ -d /var/lib/etcd ]; then
+  echo "Found /var/lib/etcd. To take over that data, first copy your ETCD_* settings except ETCD_DATA_DIR, and run:"
+  echo "  cp -aT /var/lib/etcd/default /var/lib/kvorum/default && chown -R kvorum: /var/lib/kvorum"
+  echo "The source is etcd's data directory, which contains 'member'. Purging etcd-server deletes /var/lib/etcd."
+fi
