@@ -4,10 +4,10 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::{peers, root};
+use crate::{installer, root};
 
 pub(crate) fn check() -> Result<()> {
-    peers::ensure_command("npm", &["nodejs", "npm"])?;
+    installer::ensure_command("npm", &["nodejs", "npm"])?;
     for arguments in ["ci --ignore-scripts --no-audit", "run check"] {
         let status = Command::new("npm")
             .current_dir(root().join("crates/dashboard/web"))

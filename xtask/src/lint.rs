@@ -2,8 +2,9 @@
 
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 
+use crate::process::{output, run_verbose};
 use crate::{peers, root, source};
 
 /// Runs ruff, mypy, gofmt and go vet. Installs them if they are missing.
@@ -16,14 +17,14 @@ pub(crate) fn run() -> Result<()> {
         command
     };
     let python = source_paths(".py")?;
-    run_linter(tool("ruff").arg("check").args(&python))?;
-    run_linter(tool("ruff").args(["format", "--diff"]).args(&python))?;
-    run_linter(tool("mypy").args(&python))?;
+    run_verbose(tool("ruff").arg("check").args(&python))?;
+    run_verbose(tool("ruff").args(["format", "--diff"]).args(&python))?;
+    run_verbose(tool("mypy").args(&python))?;
 
     let go = peers::go()?;
-    let go_root = peers::output(Command::new(&go).args(["env", "GOROOT"]))?;
+    let go_root = output(Command::new(&go).args(["env", "GOROOT"]))?;
     let mut gofmt = Command::new(format!("{}/bin/gofmt", go_root.trim()));
-    let unformatted = peers::output(
+    let unformatted = output(
         gofmt
             .current_dir(root())
             .arg("-l")
@@ -31,7 +32,7 @@ pub(crate) fn run() -> Result<()> {
     )?;
     ensure!(unformatted.is_empty(), "run gofmt -w on:\n{unformatted}");
     // Same options as the build, to reuse its cache.
-    run_linter(
+    run_verbose(
         Command::new(go)
             .current_dir(root().join("crates/e2e/clients/go"))
             .envs([("GOTOOLCHAIN", "local"), ("CGO_ENABLED", "0")])
@@ -44,11 +45,4 @@ fn source_paths(suffix: &str) -> Result<Vec<String>> {
         .into_iter()
         .map(|file| file.path)
         .collect())
-}
-
-fn run_linter(command: &mut Command) -> Result<()> {
-    let name = command.get_program().display().to_string();
-    let status = command.status().with_context(|| format!("start {name}"))?;
-    ensure!(status.success(), "{name}: {status}");
-    Ok(())
 }

@@ -1,4 +1,4 @@
-//! `cargo xtask`: code generation, checks and test runs, for developers and CI.
+//! `cargo xtask`: code generation, checks, test runs and packaging, for developers and CI.
 
 // This is a command line tool.
 #![allow(clippy::print_stdout)]
@@ -8,9 +8,12 @@ mod codegen;
 mod compat;
 mod cycles;
 mod dashboard;
+mod dist;
+mod installer;
 mod lint;
 mod peers;
 mod planted;
+mod process;
 mod programs;
 mod sim;
 mod source;
@@ -24,6 +27,16 @@ const USAGE: &str = "usage: cargo xtask COMMAND
 
   codegen [--check]   generate code and OpenAPI files from proto/*.proto, or check that they are up to date
   dashboard           lint and type-check the dashboard, and check that its built files are up to date and small
+  dist [--target TRIPLE] [--output DIR] [--revision N] [--binaries DIR] [--fast]
+                      build all packages into target/dist; --revision numbers the .deb and .rpm,
+                      --binaries packages existing binaries, --fast compresses less
+  dist --merge A.tar B.tar ... [--output DIR]
+                      combine the container images of several architectures
+  package-tools       install the tools for the package tests into target/package-tools
+  release-check install [--debug]
+                      check `cargo install --git` and `--path`; builds in target/install-check
+  release-check reproducible [DIST OPTIONS]
+                      run dist in a fresh clone and compare its checksums with target/dist
   tidy                check crate dependencies, file sizes, leftover markers and COMPAT.md rows
   lint                run ruff and mypy on the Python code, gofmt and go vet on the Go code
   peers               fetch and build the third-party programs for the end-to-end tests into target/peers
@@ -46,6 +59,10 @@ fn main() -> ExitCode {
         ["codegen"] => codegen::write(),
         ["codegen", "--check"] => codegen::check(),
         ["dashboard"] => dashboard::check(),
+        ["dist", options @ ..] => dist::run(options),
+        ["package-tools"] => dist::tools::install_for_tests(),
+        ["release-check", "install", flags @ ..] => dist::release_check::cargo_install(flags),
+        ["release-check", "reproducible", flags @ ..] => dist::release_check::reproducible(flags),
         ["tidy"] => tidy::run(),
         ["lint"] => lint::run(),
         ["peers"] => peers::set_up(),

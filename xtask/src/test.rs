@@ -40,7 +40,7 @@ enum Action {
     /// Builds all targets of the workspace.
     Build,
     /// Runs the matching test programs with these arguments.
-    Tests(fn(&str) -> bool, &'static [&'static str]),
+    Tests(fn(&TestProgram) -> bool, &'static [&'static str]),
 }
 
 const STAGES: &[Stage] = &[
@@ -89,7 +89,7 @@ const STAGES: &[Stage] = &[
     },
     Stage {
         name: "unit",
-        action: Action::Tests(|package| !matches!(package, SIMULATOR | END_TO_END), &[]),
+        action: Action::Tests(is_unit_test, &[]),
     },
     Stage {
         name: "examples",
@@ -97,7 +97,7 @@ const STAGES: &[Stage] = &[
     },
     Stage {
         name: "simulation",
-        action: Action::Tests(|package| package == SIMULATOR, &[]),
+        action: Action::Tests(|test| test.package == SIMULATOR, &[]),
     },
     Stage {
         name: "peers",
@@ -109,12 +109,24 @@ const STAGES: &[Stage] = &[
     },
     Stage {
         name: "end-to-end",
-        action: Action::Tests(|package| package == END_TO_END, &["--test-threads=2"]),
+        action: Action::Tests(|test| test.package == END_TO_END, &["--test-threads=2"]),
+    },
+    Stage {
+        name: "packages",
+        action: Action::Tests(is_package_test, &["--test-threads=2"]),
     },
 ];
 
 const SIMULATOR: &str = "kvorum-sim";
 const END_TO_END: &str = "kvorum-e2e";
+
+fn is_unit_test(test: &TestProgram) -> bool {
+    !matches!(test.package.as_str(), SIMULATOR | END_TO_END) && !is_package_test(test)
+}
+
+fn is_package_test(test: &TestProgram) -> bool {
+    test.package == "xtask" && test.target == "packages"
+}
 
 #[derive(Default)]
 struct Tally {
@@ -231,7 +243,7 @@ fn run_stage(stage: &Stage, built: &OnceCell<Programs>, tally: &mut Tally) -> Re
         }
         Action::Tests(wanted, arguments) => {
             let programs = programs()?;
-            for program in programs.tests.iter().filter(|test| wanted(&test.package)) {
+            for program in programs.tests.iter().filter(|test| wanted(test)) {
                 let TestProgram {
                     package, target, ..
                 } = program;

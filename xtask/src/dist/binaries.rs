@@ -1,0 +1,105 @@
+//! Builds, strips and inspects the shipped binaries.
+
+use std::collections::BTreeSet;
+use std::env;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+
+use super::release::{Release, last_commit, source_date};
+use super::tools;
+use crate::process::{output, run, run_verbose};
+use crate::root;
+
+pub(super) const BINARIES: [&str; 3] = ["etcd", "etcdctl", "etcdutl"];
+pub(super) const PACKAGES: [&str; 3] = ["kvorum-server", "kvorum-etcdctl", "kvorum-etcdutl"];
+
+/// Builds release binaries that embed their dependency list but no local paths. Returns their directory.
+pub(super) fn build(target: &str) -> Result<PathBuf> {
+    let cargo_home =
+        env::var_os("CARGO_HOME").context("CARGO_HOME is not set; run `cargo xtask`")?;
+    let remap = |flag: &str| {
+        [
+            format!("{flag}={}=/cargo", cargo_home.display()),
+            format!("{flag}={}=/kvorum", root().display()),
+        ]
+    };
+    let c_flags = remap("-ffile-prefix-map").map(|flag| format!("\"{flag}\""));
+    run_verbose(
+        Command::new(tools::cargo_auditable()?)
+            .current_dir(root())
+            .args([
+                "auditable",
+                "build",
+                "--release",
+                "--locked",
+                "--target",
+                target,
+            ])
+            .args(PACKAGES.map(|package| format!("--package={package}")))
+            .env("CARGO_TARGET_DIR", root().join("target"))
+            .env(
+                "CARGO_ENCODED_RUSTFLAGS",
+                remap("--remap-path-prefix").join("\x1f"),
+            )
+            .env("CFLAGS", c_flags.join(" "))
+            .env("CC_SHELL_ESCAPED_FLAGS", "1")
+            .env("KVORUM_GIT_SHA", &last_commit("%H")?[..12])
+            .env("SOURCE_DATE_EPOCH", source_date()?.timestamp().to_string()),
+    )?;
+    Ok(root().join("target").join(target).join("release"))
+}
+
+/// Stages stripped binaries, and writes their debug information to the output directory.
+pub(super) fn strip(release: &Release, built: &Path) -> Result<()> {
+    for name in BINARIES {
+        let binary = built.join(name);
+        let debug = release.platform_artifact(&format!("-{name}.debug"));
+        run(Command::new("objcopy")
+            .arg("--only-keep-debug")
+            .args((!release.options.fast).then_some("--compress-debug-sections"))
+            .args([&binary, &debug]))?;
+        run(Command::new("objcopy")
+            .args([
+                "--strip-all",
+                "--remove-section=.comment",
+                "--add-gnu-debuglink",
+            ])
+            .args([&debug, &binary, &release.staged(name)]))?;
+    }
+    Ok(())
+}
+
+/// Returns the oldest glibc version that can run the staged binaries, or `None` if they are static.
+pub(super) fn required_glibc(release: &Release) -> Result<Option<String>> {
+    let binaries = BINARIES.map(|name| release.staged(name));
+    let headers = output(
+        Command::new("objdump")
+            .arg("--private-headers")
+            .args(binaries),
+    )?;
+    let minors = headers
+        .split_whitespace()
+        .filter_map(|word| word.strip_prefix("GLIBC_2.")?.parse::<u32>().ok());
+    Ok(minors.max().map(|minor| format!("2.{minor}")))
+}
+
+/// Returns the absolute paths of the dynamic loader and the libraries that the staged binaries need.
+pub(super) fn shared_libraries(release: &Release) -> Result<BTreeSet<String>> {
+    let mut libraries = BTreeSet::new();
+    if required_glibc(release)?.is_some() {
+        for name in BINARIES {
+            let listing = output(
+                Command::new("ldd")
+                    .env_remove("LD_LIBRARY_PATH")
+                    .arg(release.staged(name)),
+            )?;
+            let paths = listing
+                .split_whitespace()
+                .filter(|word| word.starts_with('/'));
+            libraries.extend(paths.map(str::to_owned));
+        }
+    }
+    Ok(libraries)
+}

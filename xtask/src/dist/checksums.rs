@@ -1,0 +1,31 @@
+//! Writes `SHA256SUMS`.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+use anyhow::Result;
+use sha2::{Digest, Sha256};
+
+/// Writes the checksums of all artifacts in `directory`, and returns the file's text.
+pub(super) fn write(directory: &Path) -> Result<String> {
+    let mut lines = BTreeMap::new();
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        let name = entry.file_name().display().to_string();
+        if name.starts_with("kvorum") && entry.file_type()?.is_file() {
+            let line = format!("{}  {name}\n", sha256_hex(&fs::read(entry.path())?));
+            lines.insert(name, line);
+        }
+    }
+    let text: String = lines.into_values().collect();
+    fs::write(directory.join("SHA256SUMS"), &text)?;
+    Ok(text)
+}
+
+pub(super) fn sha256_hex(bytes: &[u8]) -> String {
+    Sha256::digest(bytes)
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
+}

@@ -1,0 +1,121 @@
+//! The file system and configuration of the container images.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use serde_json::{Value, json};
+
+use super::archive::{self, Entry};
+use super::files::{self, Format};
+use super::release::{Release, VERSION};
+use super::{binaries, oci, tools};
+use crate::process::output;
+
+/// kubeadm requires the last component to be `etcd`. `localhost` keeps runtimes from pulling the name from a public registry.
+const REPOSITORY: &str = "localhost/kvorum/etcd";
+
+/// Writes the minimal image and its variant with a shell.
+pub(super) fn write_images(release: &Release) -> Result<()> {
+    let debian = tools::image_packages()?;
+    let minimal = minimal_file_system(release, &debian)?;
+    let with_shell = [minimal.clone(), busybox(&debian)?].concat();
+    for (variant, entries) in [("", minimal), ("-shell", with_shell)] {
+        // kubeadm parses the tag as the etcd version.
+        let tag = format!("v{}-kvorum{VERSION}{variant}", release.etcd_version);
+        let image = oci::Image {
+            name: format!("{REPOSITORY}:{tag}"),
+            config: image_config(release, &tag),
+            layer: archive::write_tar(Vec::new(), entries, release.timestamp)?,
+        };
+        image.write(
+            &release.artifact(&format!("-image{variant}.tar")),
+            release.timestamp,
+        )?;
+    }
+    Ok(())
+}
+
+/// Like the official image, this has no entry point and runs as root by default.
+fn image_config(release: &Release, tag: &str) -> Value {
+    json!({
+        "created": release.timestamp_rfc3339(),
+        "architecture": release.arch,
+        "os": "linux",
+        "config": {
+            "User": "0",
+            "Cmd": ["/usr/local/bin/etcd"],
+            "Env": ["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"],
+            "WorkingDir": "/var/lib/etcd",
+            "ExposedPorts": { "2379/tcp": {}, "2380/tcp": {} },
+            "Labels": {
+                "org.opencontainers.image.title": "Kvorum",
+                "org.opencontainers.image.description": "An etcd-compatible distributed key-value store",
+                "org.opencontainers.image.version": tag,
+                "org.opencontainers.image.revision": release.commit,
+                "org.opencontainers.image.created": release.timestamp_rfc3339(),
+                "org.opencontainers.image.licenses": env!("CARGO_PKG_LICENSE"),
+            },
+        },
+    })
+}
+
+fn minimal_file_system(release: &Release, debian: &Path) -> Result<Vec<Entry>> {
+    let mut entries = vec![
+        Entry::directory("tmp", 0o1777),
+        // New volumes inherit this mode, so the container can run as any user.
+        Entry::directory("var/lib/etcd", 0o1777),
+        Entry::bytes("etc/ssl/certs/ca-certificates.crt", ca_bundle(debian)?),
+        copyright_notice(debian, "ca-certificates"),
+    ];
+    entries.extend(
+        files::list(release, Format::Image)
+            .map(|file| Entry::file(file.path, file.source, file.mode)),
+    );
+    let libraries = binaries::shared_libraries(release)?;
+    if !libraries.is_empty() {
+        entries.extend(
+            ["libc6", "libgcc-s1"].map(|package| copyright_notice(Path::new("/"), package)),
+        );
+    }
+    entries.extend(
+        libraries
+            .iter()
+            .map(|path| Entry::file(path.trim_start_matches('/'), path, 0o755)),
+    );
+    Ok(entries)
+}
+
+/// Concatenates Mozilla's roots. The build machine's own bundle may contain private CAs.
+fn ca_bundle(debian: &Path) -> Result<String> {
+    let mut certificates = BTreeSet::new();
+    for entry in fs::read_dir(debian.join("usr/share/ca-certificates/mozilla"))? {
+        certificates.insert(fs::read_to_string(entry?.path())?);
+    }
+    Ok(certificates.into_iter().collect())
+}
+
+fn busybox(debian: &Path) -> Result<Vec<Entry>> {
+    let candidates = ["bin/busybox", "usr/bin/busybox"].map(|path| debian.join(path));
+    let binary = candidates
+        .iter()
+        .find(|path| path.exists())
+        .context("busybox not found in its package")?;
+    let applets = output(Command::new(binary).arg("--list"))?;
+    let links = applets
+        .lines()
+        .filter(|name| *name != "busybox")
+        .map(|name| Entry::symlink(format!("bin/{name}"), "busybox"));
+    let files = [
+        Entry::file("bin/busybox", binary, 0o755),
+        copyright_notice(debian, "busybox-static"),
+    ];
+    Ok(links.chain(files).collect())
+}
+
+fn copyright_notice(tree: &Path, package: &str) -> Entry {
+    let path = format!("usr/share/doc/{package}/copyright");
+    Entry::file(&path, tree.join(&path), 0o644)
+}

@@ -1,0 +1,92 @@
+//! `cargo xtask dist`: builds all release artifacts.
+//!
+//! Binaries and generated files are collected in a staging directory, and [`files`] decides where each package installs
+//! them. The output is reproducible: timestamps come from the commit, owners are root, and entries are sorted.
+
+mod archive;
+mod binaries;
+mod checksums;
+mod files;
+mod image;
+mod man;
+mod nfpm;
+mod oci;
+mod options;
+mod release;
+pub(crate) mod release_check;
+mod sbom;
+mod staging;
+pub(crate) mod tools;
+
+use std::fs;
+
+use anyhow::Result;
+
+use self::archive::Entry;
+use self::files::Format;
+use self::options::Options;
+use self::release::Release;
+use crate::{root, source};
+
+pub(crate) fn run(arguments: &[&str]) -> Result<()> {
+    let options = Options::parse(arguments)?;
+    fs::create_dir_all(&options.output)?;
+    if options.merge.is_empty() {
+        write_artifacts(&options)?;
+    } else {
+        oci::merge(&options.merge, &options.output)?;
+    }
+    print!("{}", checksums::write(&options.output)?);
+    Ok(())
+}
+
+fn write_artifacts(options: &Options) -> Result<()> {
+    let built = match &options.binaries {
+        Some(directory) => directory.clone(),
+        None => binaries::build(&options.target)?,
+    };
+    let release = Release::new(options, &built)?;
+    staging::populate(&release, &built)?;
+    write_tarball(&release)?;
+    nfpm::write_packages(&release)?;
+    image::write_images(&release)?;
+    write_chart(&release)?;
+    fs::copy(
+        root().join("deploy/kubernetes/kvorum.yaml"),
+        release.artifact("-kubernetes.yaml"),
+    )?;
+    fs::copy(
+        release.staged("sbom.cdx.json"),
+        release.platform_artifact(".cdx.json"),
+    )?;
+    Ok(())
+}
+
+fn write_tarball(release: &Release) -> Result<()> {
+    // Installers such as kubespray expect the directory name of the official tarball.
+    let directory = format!("etcd-v{}-linux-{}", release.etcd_version, release.arch);
+    let entries = files::list(release, Format::Tarball)
+        .map(|file| Entry::file(format!("{directory}/{}", file.path), file.source, file.mode));
+    let path = release.platform_artifact(".tar.gz");
+    archive::write_tar_gz(
+        &path,
+        entries.collect(),
+        release.timestamp,
+        release.gzip_level(),
+    )
+}
+
+/// Writes the same layout as `helm package`, with reproducible timestamps.
+fn write_chart(release: &Release) -> Result<()> {
+    let entries = source::files("")?.into_iter().filter_map(|file| {
+        let path = file.path.strip_prefix("deploy/helm/")?;
+        Some(Entry::bytes(path, file.text))
+    });
+    let path = release.artifact(".tgz");
+    archive::write_tar_gz(
+        &path,
+        entries.collect(),
+        release.timestamp,
+        release.gzip_level(),
+    )
+}

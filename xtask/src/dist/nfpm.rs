@@ -1,0 +1,65 @@
+//! Builds the .deb and the .rpm with nfpm.
+
+use std::fs;
+use std::process::Command;
+
+use anyhow::Result;
+use serde_json::{Value, json};
+
+use super::files::{self, Format};
+use super::release::{Release, VERSION};
+use super::{binaries, tools};
+use crate::process::run;
+use crate::root;
+
+pub(super) fn write_packages(release: &Release) -> Result<()> {
+    let compression = if release.options.fast { "gzip" } else { "xz" };
+    // nfpm does not expand variables in this field.
+    let template = fs::read_to_string(root().join("deploy/linux/nfpm.yaml"))?
+        .replace("${COMPRESSION}", compression);
+    let glibc = binaries::required_glibc(release)?;
+    for (format, packager) in [(Format::Deb, "deb"), (Format::Rpm, "rpm")] {
+        // nfpm drops empty dependencies.
+        let (libc, libgcc) = match (&glibc, format) {
+            (None, _) => (String::new(), ""),
+            (Some(version), Format::Deb) => (format!("libc6 (>= {version})"), "libgcc-s1"),
+            (Some(version), _) => (format!("glibc >= {version}"), "libgcc_s.so.1()(64bit)"),
+        };
+        let config = release.staged("nfpm.yaml");
+        fs::write(
+            &config,
+            format!("{template}contents: {}\n", contents(release, format)),
+        )?;
+        run(Command::new(tools::nfpm()?)
+            .current_dir(root())
+            .args(["package", "--packager", packager, "--config"])
+            .arg(config)
+            .arg("--target")
+            .arg(&release.options.output)
+            .env("VERSION", VERSION)
+            .env("REVISION", release.options.revision.to_string())
+            .env("ARCH", &release.arch)
+            .env("MAINTAINER", &release.maintainer)
+            .env("LIBC", libc)
+            .env("LIBGCC", libgcc)
+            .env(
+                "SOURCE_DATE_EPOCH",
+                release.timestamp.timestamp().to_string(),
+            ))?;
+    }
+    Ok(())
+}
+
+fn contents(release: &Release, format: Format) -> Value {
+    let files = files::list(release, format).map(|file| {
+        json!({
+            "src": file.source,
+            "dst": format!("/{}", file.path),
+            "type": if file.path.starts_with("etc/") { "config|noreplace" } else { "file" },
+            "file_info": { "mode": file.mode },
+        })
+    });
+    // rpm removes only the directories that a package lists.
+    let documentation = json!({ "dst": "/usr/share/doc/kvorum", "type": "dir" });
+    files.chain([documentation]).collect()
+}

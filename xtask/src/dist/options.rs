@@ -1,0 +1,62 @@
+//! The command line of `cargo xtask dist`.
+
+use std::path::{PathBuf, absolute};
+
+use anyhow::{Context, Result, bail, ensure};
+
+use crate::root;
+
+#[derive(Clone)]
+pub(super) struct Options {
+    /// Rust target triple. Its binaries must run on this machine, because they generate completions and man pages.
+    pub(super) target: String,
+    /// Directory with binaries to package instead of building them.
+    pub(super) binaries: Option<PathBuf>,
+    pub(super) output: PathBuf,
+    /// Revision of the .deb and .rpm: the 1 in `0.1.0-1`.
+    pub(super) revision: u32,
+    /// Trades size for compression speed.
+    pub(super) fast: bool,
+    /// Image archives to merge instead of building anything.
+    pub(super) merge: Vec<PathBuf>,
+}
+
+impl Options {
+    pub(super) fn parse(arguments: &[&str]) -> Result<Self> {
+        let mut options = Self {
+            target: format!("{}-unknown-linux-gnu", std::env::consts::ARCH),
+            binaries: None,
+            output: root().join("target/dist"),
+            revision: 1,
+            fast: false,
+            merge: Vec::new(),
+        };
+        let mut arguments = arguments.iter().copied().peekable();
+        while let Some(option) = arguments.next() {
+            let mut value = || {
+                let value = arguments.next_if(|next| !next.starts_with("--"));
+                value.with_context(|| format!("{option} requires a value"))
+            };
+            match option {
+                "--target" => options.target = value()?.to_owned(),
+                "--binaries" => options.binaries = Some(absolute(value()?)?),
+                "--output" => options.output = absolute(value()?)?,
+                "--revision" => {
+                    options.revision = value()?.parse().context("invalid --revision")?
+                }
+                "--fast" => options.fast = true,
+                "--merge" => {
+                    while let Ok(path) = value() {
+                        options.merge.push(path.into());
+                    }
+                    ensure!(
+                        options.merge.len() >= 2,
+                        "--merge requires at least two image archives"
+                    );
+                }
+                _ => bail!("unknown option {option}; run `cargo xtask` for usage"),
+            }
+        }
+        Ok(options)
+    }
+}

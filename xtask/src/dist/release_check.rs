@@ -1,0 +1,82 @@
+//! `cargo xtask release-check`: checks that need a full build, and are therefore run by hand before a release.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use tempfile::TempDir;
+
+use super::binaries::{BINARIES, PACKAGES};
+use crate::process::{output, run_verbose};
+use crate::root;
+
+/// Runs `cargo install --git` (the last commit) and `--path` (the working tree) from outside the checkout.
+pub(crate) fn cargo_install(cargo_flags: &[&str]) -> Result<()> {
+    let url = format!("file://{}", root().display());
+    let server = root().join("crates/server").display().to_string();
+    check_install(
+        &[cargo_flags, &["--git", &url], &PACKAGES].concat(),
+        &BINARIES,
+    )?;
+    check_install(&[cargo_flags, &["--path", &server]].concat(), &["etcd"])
+}
+
+fn check_install(arguments: &[&str], binaries: &[&str]) -> Result<()> {
+    let prefix = TempDir::new()?;
+    run_verbose(
+        Command::new(env!("CARGO"))
+            .current_dir("/")
+            .env("CARGO_TARGET_DIR", root().join("target/install-check"))
+            .args(["install", "--locked", "--root"])
+            .arg(prefix.path())
+            .args(arguments),
+    )?;
+    for name in binaries {
+        let argument = if *name == "etcd" {
+            "--version"
+        } else {
+            "version"
+        };
+        let version = output(Command::new(prefix.path().join("bin").join(name)).arg(argument))?;
+        ensure!(
+            version
+                .to_lowercase()
+                .starts_with(&format!("{name} version: ")),
+            "unexpected output from {name}: {version}"
+        );
+        print!("{version}");
+    }
+    Ok(())
+}
+
+/// Builds the last commit in a fresh clone, and compares the checksums with those in `target/dist`.
+pub(crate) fn reproducible(dist_flags: &[&str]) -> Result<()> {
+    let read_checksums = |tree: &Path| fs::read_to_string(tree.join("target/dist/SHA256SUMS"));
+    let expected = read_checksums(&root()).context("run `cargo xtask dist` first")?;
+    let clone = TempDir::new()?;
+    run_verbose(
+        Command::new("git")
+            .arg("clone")
+            .arg(root())
+            .arg(clone.path()),
+    )?;
+    run_verbose(
+        Command::new(env!("CARGO"))
+            .current_dir(&clone)
+            .env_remove("CARGO_TARGET_DIR")
+            .args(["xtask", "dist"])
+            .args(dist_flags),
+    )?;
+    let actual = read_checksums(clone.path())?;
+    let different: Vec<&str> = actual
+        .lines()
+        .filter(|line| !expected.contains(line))
+        .collect();
+    ensure!(
+        different.is_empty(),
+        "these artifacts differ:\n{}",
+        different.join("\n")
+    );
+    Ok(())
+}

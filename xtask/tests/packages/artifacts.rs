@@ -1,0 +1,73 @@
+//! Installs the tools and builds the artifacts, once for all tests.
+
+use std::fs::{self, OpenOptions};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::LazyLock;
+
+use anyhow::{Result, anyhow, ensure};
+
+pub(crate) const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+
+/// Returns a directory with `bin` (xtask and its inputs), `dist` (the artifacts) and `upgrade` (their next revision), or `None` if
+/// this machine cannot run the tests.
+pub(crate) fn build_or_skip() -> Result<Option<&'static Path>> {
+    static BUILT: LazyLock<Result<PathBuf>> = LazyLock::new(build_artifacts);
+    let probe = "--mount --net --pid --fork --mount-proc apt-get --version";
+    if run(Command::new("unshare").args(probe.split(' '))).is_err() {
+        let log = Path::new(REPOSITORY).join("target/skips.log");
+        let mut log = OpenOptions::new().create(true).append(true).open(log)?;
+        log.write_all(b"packages: requires root, namespaces and apt-get\n")?;
+        return Ok(None);
+    }
+    BUILT
+        .as_deref()
+        .map(Some)
+        .map_err(|error| anyhow!("{error:#}"))
+}
+
+fn build_artifacts() -> Result<PathBuf> {
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("packages");
+    if directory.exists() {
+        fs::remove_dir_all(&directory)?;
+    }
+    // The links keep the binaries stable if cargo rebuilds them during the test.
+    let bin = directory.join("bin");
+    fs::create_dir_all(&bin)?;
+    for name in ["xtask", "etcd", "etcdctl", "etcdutl"] {
+        let built = Path::new(env!("CARGO_BIN_EXE_xtask")).with_file_name(name);
+        ensure!(
+            built.exists(),
+            "{name} is not built; run `./run test packages`"
+        );
+        fs::hard_link(built, bin.join(name))?;
+    }
+    for arguments in [
+        "package-tools",
+        "dist --fast --binaries bin --output dist",
+        "dist --fast --binaries bin --output upgrade --revision 2",
+    ] {
+        run(Command::new(bin.join("xtask"))
+            .current_dir(&directory)
+            .envs(DIST_ENVIRONMENT)
+            .args(arguments.split(' ')))?;
+    }
+    Ok(directory)
+}
+
+/// Makes the artifacts independent of the last commit.
+pub(crate) const DIST_ENVIRONMENT: [(&str, &str); 2] = [
+    ("SOURCE_DATE_EPOCH", "1767225600"),
+    ("KVORUM_MAINTAINER", "Package tests <tests@example.org>"),
+];
+
+fn run(command: &mut Command) -> Result<()> {
+    let output = command.output()?;
+    ensure!(
+        output.status.success(),
+        "{command:?}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    Ok(())
+}

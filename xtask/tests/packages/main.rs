@@ -1,0 +1,94 @@
+//! Packages the debug binaries with `cargo xtask dist`, then installs and uses each artifact.
+//!
+//! The tests are the shell transcripts in `transcripts/`. They need root on Debian and are skipped elsewhere.
+
+mod artifacts;
+mod sandbox;
+mod transcript;
+
+use anyhow::Result;
+
+use crate::sandbox::System;
+
+fn check(system: System, text: &str) -> Result<()> {
+    let Some(artifacts) = artifacts::build_or_skip()? else {
+        return Ok(());
+    };
+    let steps = transcript::parse(text)?;
+    let output = sandbox::run_script(system, artifacts, &transcript::to_script(&steps))?;
+    transcript::verify(&steps, &output)
+}
+
+#[test]
+fn install_page_works_as_written() -> Result<()> {
+    let page = include_str!("../../../docs/manual/install.md");
+    check(System::FreshDebian, &transcript::console_blocks(page))
+}
+
+#[test]
+fn tarball_binaries_serve_and_back_up() -> Result<()> {
+    check(System::Host, include_str!("transcripts/tarball.txt"))
+}
+
+#[test]
+fn man_pages_and_completions_cover_the_commands() -> Result<()> {
+    check(System::Host, include_str!("transcripts/documentation.txt"))
+}
+
+#[test]
+fn packaging_twice_gives_identical_checksums() -> Result<()> {
+    check(System::Host, include_str!("transcripts/reproducible.txt"))
+}
+
+#[test]
+fn sbom_is_valid_and_lists_only_shipped_dependencies() -> Result<()> {
+    check(System::Host, include_str!("transcripts/sbom.txt"))
+}
+
+#[test]
+fn deb_passes_lintian() -> Result<()> {
+    check(System::Host, include_str!("transcripts/lintian.txt"))
+}
+
+#[test]
+fn deb_keeps_data_through_upgrade_removal_and_purge() -> Result<()> {
+    check(System::FreshDebian, include_str!("transcripts/deb.txt"))
+}
+
+#[test]
+fn data_from_debian_etcd_survives_purging_it() -> Result<()> {
+    check(
+        System::FreshDebian,
+        include_str!("transcripts/takeover.txt"),
+    )
+}
+
+#[test]
+fn rpm_keeps_data_through_upgrade_and_removal() -> Result<()> {
+    check(System::FreshDebian, include_str!("transcripts/rpm.txt"))
+}
+
+#[test]
+fn image_runs_unprivileged_on_a_read_only_root() -> Result<()> {
+    check(System::Host, include_str!("transcripts/image.txt"))
+}
+
+#[test]
+fn shell_image_runs_scripts() -> Result<()> {
+    check(System::Host, include_str!("transcripts/image-shell.txt"))
+}
+
+#[test]
+fn merge_combines_architectures_and_rejects_mismatches() -> Result<()> {
+    check(System::Host, include_str!("transcripts/merge.txt"))
+}
+
+#[test]
+fn manifests_match_the_chart_and_start_a_tls_cluster() -> Result<()> {
+    check(System::Host, include_str!("transcripts/manifests.txt"))
+}
+
+#[test]
+fn chart_values_configure_the_cluster() -> Result<()> {
+    check(System::Host, include_str!("transcripts/chart.txt"))
+}
