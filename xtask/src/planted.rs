@@ -25,7 +25,7 @@ const PARALLEL_JOBS: usize = 2;
 /// The property that the simulator reports as violated after a panic.
 const PANIC: &str = "no machine panics";
 /// The simulator and its dependencies.
-const CRATES: &[&str] = &["proto", "storage", "mvcc", "member", "sim"];
+const CRATES: &[&str] = &["proto", "storage", "mvcc", "v2-store", "member", "sim"];
 /// Code added to the copy to select a bug through `PLANTED`.
 const SWITCH: &str = r#"
 /// Whether the given bug is enabled.
