@@ -17,8 +17,10 @@ pub(super) const PACKAGES: [&str; 3] = ["kvorum-server", "kvorum-etcdctl", "kvor
 
 /// Builds release binaries that embed their dependency list but no local paths. Returns their directory.
 pub(super) fn build(target: &str) -> Result<PathBuf> {
-    let cargo_home =
-        env::var_os("CARGO_HOME").context("CARGO_HOME is not set; run `cargo xtask`")?;
+    let cargo_home = env::var_os("CARGO_HOME")
+        .map(PathBuf::from)
+        .or_else(|| Some(env::home_dir()?.join(".cargo")))
+        .context("neither CARGO_HOME nor HOME is set")?;
     let remap = |flag: &str| {
         [
             format!("{flag}={}=/cargo", cargo_home.display()),
